@@ -13,6 +13,7 @@ import pytest
 
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support.own_engine import OwnEngine, run_own_engine
+from tests.support.rotation import rotate
 from workers.executors.base import LABEL, Cause, ExecutionState
 from workers.executors.docker import causes
 
@@ -24,7 +25,7 @@ TRAP = 'trap "exit $(({} % 3))" TERM; echo ready; sleep 600 & wait'
 POLITE = {3: "service", 4: "service", 6: "task", 5: "task"}
 
 
-@pytest.fixture(params=["ends its containers", "live-restore"])
+@pytest.fixture
 def engine(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[OwnEngine]:
     folder = Path(tempfile.mkdtemp(prefix="dms-engine-"))
     try:
@@ -36,11 +37,15 @@ def engine(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> I
 
 
 @pytest.mark.parametrize(
-    "how",
+    ("engine", "how"),
     [
-        pytest.param(signal.SIGTERM, id="asked to stop"),
-        pytest.param(signal.SIGKILL, id="killed"),
+        ("ends its containers", signal.SIGTERM),
+        ("ends its containers", signal.SIGKILL),
+        *rotate(
+            [("live-restore", signal.SIGTERM), ("live-restore", signal.SIGKILL)], 1, others=pytest.mark.soak
+        ),
     ],
+    indirect=["engine"],
 )
 def test_engine_restart_is_reported_as_its_own_exit_cause(
     engine: OwnEngine, how: signal.Signals, tmp_path: Path
@@ -107,27 +112,32 @@ def test_shutdown_interrupts_a_job_without_init_on_an_engine_in_another_namespac
 
 
 @pytest.mark.parametrize("engine", ["live-restore"], indirect=True)
-@pytest.mark.parametrize("kind", ["task", "service"])
 def test_exit_unseen_during_an_engine_outage_is_attributed_to_the_engine_restart(
-    engine: OwnEngine, kind: str, tmp_path: Path
+    engine: OwnEngine, tmp_path: Path
 ) -> None:
     rig = Rig(tmp_path)
-    unseen = rig.start("sleep", "600", type=kind)
-    (container,) = rig.docker._engine.client().containers(filters={"label": f"{LABEL}.execution={unseen}"})
-    shims = [
-        one for one in psutil.process_iter(["cmdline"]) if container["Id"] in (one.info["cmdline"] or ())
-    ]
-    assert shims
+    unseen = [rig.start("sleep", "600", type=kind) for kind in ("task", "service")]
+    shims = []
+    for name in unseen:
+        (container,) = rig.docker._engine.client().containers(filters={"label": f"{LABEL}.execution={name}"})
+        own_shims = [
+            one for one in psutil.process_iter(["cmdline"]) if container["Id"] in (one.info["cmdline"] or ())
+        ]
+        assert own_shims
+        shims += own_shims
     engine.end(signal.SIGKILL)
     for one in shims:
         one.kill()
     engine.start()
-    ended = rig.ended(unseen)
-    assert (ended.cause, ended.exit_code) == (Cause.ENGINE_RESTARTED, 255)
-    # On a busy machine containerd may note a time for the end before the next engine begins.
-    assert "restart" in ended.detail
+    for ended in map(rig.ended, unseen):
+        assert (ended.cause, ended.exit_code) == (Cause.ENGINE_RESTARTED, 255)
+        # On a busy machine containerd may note a time for the end before the next engine begins.
+        assert "restart" in ended.detail
 
 
+@pytest.mark.parametrize(
+    "engine", rotate(["ends its containers", "live-restore"], 1, others=pytest.mark.soak), indirect=True
+)
 def test_runtime_leftovers_of_a_killed_start_do_not_block_the_next_start(
     engine: OwnEngine, tmp_path: Path
 ) -> None:

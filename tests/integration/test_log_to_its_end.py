@@ -18,6 +18,7 @@ from tests.support import runner as run
 from tests.support.deployments import factories
 from tests.support.executors.each_executor import executor, node
 from tests.support.require import require
+from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from workers.executors import registry
 from workers.images.base import REFERENCE
@@ -55,8 +56,12 @@ def ended(row: Allocation) -> bool:
     return row.status in states.ALLOCATION_TERMINAL
 
 
-@pytest.mark.parametrize("kind", ["task", "service"])
-@pytest.mark.parametrize("tail", [None, 50_000])
+@pytest.mark.parametrize(
+    ("kind", "tail"),
+    rotate(
+        [("task", None), ("task", 50_000), ("service", 50_000), ("service", None)], 2, others=pytest.mark.soak
+    ),
+)
 def test_reader_paused_past_the_end_of_a_task_gets_the_rest_of_the_log(
     node: Node, executor: str, kind: str, tail: int | None
 ) -> None:
