@@ -20,6 +20,7 @@ import httpx._transports.default
 import hypothesis
 import pytest
 
+from tests.launcher.newer.running import ENGINE_VARIABLE
 from tests.support import engine, migrated_databases, services
 from tests.support.endpoint_guard import no_endpoint_outside_homes
 from tests.support.examples import count_examples, is_full_run
@@ -111,7 +112,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     """On PostgreSQL, run what uses the database of its own process: the rest would show the same again.
 
     So would what drives a Docker Engine, and most of what shows pages: they write the rows that others write there.
+    On a newer container engine, leave out what is the same on any engine.
     """
+    if ENGINE_VARIABLE in os.environ:
+        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("any_engine")])
+        items[:] = [item for item in items if not item.get_closest_marker("any_engine")]
     if not on_postgresql():
         return
     wanted = [

@@ -113,6 +113,7 @@ def lose_first_card(simulation, site, name):
     simulation.change_card(0, lost=True)
 
 
+@pytest.mark.any_engine
 def test_run_follows_its_task_to_the_other_card_when_the_first_is_lost(lender, borrower, simulation):
     script = f"{LIST_CARDS}; if [ -e /dev/nvidia0 ]; then sleep 9999; fi"
     with ThreadPoolExecutor() as pool:
@@ -129,6 +130,7 @@ def test_job_is_placed_again_when_a_card_fails_at_the_start(lender, borrower, si
     assert read_statuses(lender)[0] == "faulty"
 
 
+@pytest.mark.any_engine
 def test_job_that_failed_from_a_cuda_fault_resumes_with_its_results(lender, borrower, simulation):
     def wait_for_status(*statuses):
         wait_for(
@@ -168,6 +170,7 @@ def test_doctor_tests_each_free_card(lender, simulation):
     assert not checks["gpu_1"]["ok"] and "wrong results" in checks["gpu_1"]["detail"]
 
 
+@pytest.mark.any_engine
 def test_both_sites_agree_on_the_statement(lender, borrower):
     run_script(borrower, "sleep 2", "--gpu", "2", "--name", "pair")
     compare_statements(lender, borrower)

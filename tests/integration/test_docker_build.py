@@ -138,6 +138,7 @@ def test_built_image_keeps_its_healthcheck(rig: Rig, build: Build) -> None:
     assert found and found["Config"]["Healthcheck"]["Test"] == ["CMD-SHELL", "true"]
 
 
+@pytest.mark.any_engine
 def test_only_a_silent_build_or_that_of_a_guest_times_out(
     rig: Rig, build: Build, monkeypatch: pytest.MonkeyPatch
 ) -> None:

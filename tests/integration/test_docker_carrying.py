@@ -125,6 +125,7 @@ def die(*_):
 
 
 @pytest.mark.parametrize("goes_on", ["the same attempt", "the next attempt"])
+@pytest.mark.any_engine
 def test_a_worker_that_dies_during_the_copy_loses_nothing(rig, docker_client, goes_on):
     ran(rig, attempt(rig, 1))
     second = attempt(rig, 2)
@@ -135,6 +136,7 @@ def test_a_worker_that_dies_during_the_copy_loses_nothing(rig, docker_client, go
     assert len(containers(rig, docker_client)) == 1
 
 
+@pytest.mark.any_engine
 def test_outdated_container_left_by_a_dead_worker_is_never_restarted(rig, docker_client, monkeypatch):
     ran(rig, first := attempt(rig, 1))
     with monkeypatch.context() as patch, pytest.raises(SystemExit):  # noqa: PT012
@@ -171,6 +173,7 @@ def test_secrets_and_keys_are_rewritten_in_the_replacement_container(rig, image,
         assert ran(rig, request).split() == [str(number), value, value, value, "dms:lab"]
 
 
+@pytest.mark.any_engine
 def test_container_that_a_killed_engine_cannot_start_passes_its_files_on(rig, docker_client, monkeypatch):
     ran(rig, first := attempt(rig, 1))
     (blocked,) = containers(rig, docker_client)

@@ -370,6 +370,7 @@ def test_tag_that_moves_after_its_check_fails_the_start(
     assert refused.value.transient and len(rig.docker.list_executions(rig.node)) == 1
 
 
+@pytest.mark.any_engine
 def test_mark_of_a_long_pull_is_renewed(docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch) -> None:
     clock, repository = SimpleNamespace(now=time.time()), f"registry.invalid/{uuid.uuid4().hex}"
     monkeypatch.setattr(marks, "time", SimpleNamespace(time=lambda: clock.now, monotonic=lambda: clock.now))

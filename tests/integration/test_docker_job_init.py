@@ -89,12 +89,14 @@ def test_training_behind_a_shell_saves_before_the_job_ends(rig: Rig, params: dic
     assert (ended.cause, ended.exit_code) == (Cause.STOPPED, 143)
 
 
+@pytest.mark.any_engine
 def test_job_can_still_write_to_its_pipeline_during_shutdown(rig: Rig) -> None:
     job = start_training(rig, "sh", "-c", 'sh -c "$0" | cat; echo finished', ON_TERM)
     rig.docker.stop(job, 20)
     assert rig.text(job).split() == ["ready", "saved"]
 
 
+@pytest.mark.any_engine
 def test_workers_get_no_signal_while_the_main_process_saves(rig: Rig) -> None:
     worker = "trap 'echo worker; exit' TERM; echo ready; while :; do sleep 0.05; done"
     main = """trap 'sleep 0.5; echo saved; exit 0' TERM; sh -c "$0" & wait"""
@@ -114,6 +116,7 @@ def test_workers_get_no_signal_while_the_main_process_saves(rig: Rig) -> None:
         """sh -c 'trap : TERM; sh -c "$0"; true' "$0" """,
     ],
 )
+@pytest.mark.any_engine
 def test_training_behind_a_trap_saves_before_the_trap_runs(rig: Rig, script: str) -> None:
     job = start_training(
         rig, "sh", "-c", f"trap 'sleep 0.5; echo trap; exit' TERM; {script}; true", ON_TERM, stop_timeout_s=60
@@ -123,6 +126,7 @@ def test_training_behind_a_trap_saves_before_the_trap_runs(rig: Rig, script: str
 
 
 @pytest.mark.parametrize("handlers", ["TERM", "TERM INT QUIT"])
+@pytest.mark.any_engine
 def test_training_gets_one_signal_from_a_trap_that_passes_it_on(rig: Rig, handlers: str) -> None:
     training = f"""import signal, time
 for name in {handlers.split()}:
@@ -138,6 +142,7 @@ time.sleep(1.5)
 
 
 @pytest.mark.parametrize(("seconds", "code"), [(2, "0"), (600, "143")])
+@pytest.mark.any_engine
 def test_step_without_a_handler_has_half_of_the_stop_timeout_before_the_trap_gets_its_turn(
     rig: Rig, seconds: int, code: str
 ) -> None:
@@ -158,6 +163,7 @@ def test_step_without_a_handler_has_half_of_the_stop_timeout_before_the_trap_get
         (["torchrun"], "fails"),
     ],
 )
+@pytest.mark.any_engine
 def test_workers_of_a_launcher_save_before_it_can_kill_them(
     rig: Rig, command: list[str], second: str
 ) -> None:
@@ -178,6 +184,7 @@ def test_workers_of_a_launcher_save_before_it_can_kill_them(
     ("timeout_s", "variables", "expected"),
     [(120, [], "120"), (10, [], ""), (120, ["TORCH_ELASTIC_SHUTDOWN_TIMEOUT=7"], "7")],
 )
+@pytest.mark.any_engine
 def test_torchrun_is_told_a_longer_stop_timeout(
     rig: Rig, timeout_s: int, variables: list[str], expected: str
 ) -> None:
@@ -257,6 +264,7 @@ def test_failed_start_names_its_cause(
     assert cause in ended.detail
 
 
+@pytest.mark.any_engine
 def test_program_for_another_processor_is_not_run_as_a_script(rig: Rig) -> None:
     s390_header = "\x7fELF".ljust(18, "\x01") + "\x16\x00"
     ended, _ = rig.run(
@@ -266,12 +274,14 @@ def test_program_for_another_processor_is_not_run_as_a_script(rig: Rig) -> None:
     assert "built for s390x" in ended.detail
 
 
+@pytest.mark.any_engine
 def test_script_without_interpreter_line_runs_in_the_shell(rig: Rig) -> None:
     files = [{"path": "/bin/train", "content": 'echo "$1"; exit 7', "mode": "755"}]
     ended, log = rig.run("train", "é", params={"files": files})
     assert (ended.exit_code, log) == (7, "é\n")
 
 
+@pytest.mark.any_engine
 def test_job_that_signals_its_own_processes_counts_as_completed(rig: Rig) -> None:
     ended, _ = rig.run("sh", "-c", "trap '' TERM; sleep 600 & kill -TERM -1; sleep 0.2")
     assert ended.cause is Cause.COMPLETED
@@ -304,6 +314,7 @@ def test_external_stop_counts_as_killed_even_with_exit_code_0(rig: Rig, docker_c
     assert (ended.cause, ended.exit_code) == (Cause.KILLED, 0)
 
 
+@pytest.mark.any_engine
 def test_job_cannot_fake_an_interruption_by_touching_its_marker(rig: Rig) -> None:
     ended, _ = rig.run("touch", str(rules.MARKER_PATH))
     assert ended.cause is Cause.KILLED

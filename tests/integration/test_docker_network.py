@@ -203,6 +203,7 @@ def network_of(rig: Rig, client: DockerClient, request: ExecutionRequest) -> str
     return str(name)
 
 
+@pytest.mark.any_engine
 def test_next_deployment_reuses_the_spare_network(rig: Rig, docker_client: DockerClient) -> None:
     rig.docker.keep_spare_network(wanted=True)
     assert networks_of(rig, docker_client) == []  # nobody has needed one yet
@@ -251,6 +252,7 @@ def test_next_deployment_reuses_the_spare_network(rig: Rig, docker_client: Docke
     assert networks_of(rig, docker_client) == [own]
 
 
+@pytest.mark.any_engine
 def test_a_deployment_that_waits_for_its_turn_gets_a_network_that_has_become_free(
     rig: Rig, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -269,6 +271,7 @@ def test_a_deployment_that_waits_for_its_turn_gets_a_network_that_has_become_fre
     assert networks.ensure("ends") != first
 
 
+@pytest.mark.any_engine
 def test_a_busy_node_keeps_a_few_empty_networks_and_an_idle_one_keeps_one(
     rig: Rig, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -282,6 +285,7 @@ def test_a_busy_node_keeps_a_few_empty_networks_and_an_idle_one_keeps_one(
     assert len(networks_of(rig, docker_client)) == 1
 
 
+@pytest.mark.any_engine
 def test_a_second_clean_up_leaves_the_network_to_the_next_deployment(
     rig: Rig, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -302,6 +306,7 @@ def test_a_second_clean_up_leaves_the_network_to_the_next_deployment(
 
 
 @pytest.mark.parametrize("stored", ["", '{"ready": "", "taken": {}}'])
+@pytest.mark.any_engine
 def test_a_deployment_of_an_earlier_release_keeps_its_network_to_itself(
     rig: Rig, docker_client: DockerClient, stored: str
 ) -> None:
@@ -314,6 +319,7 @@ def test_a_deployment_of_an_earlier_release_keeps_its_network_to_itself(
     assert networks_of(rig, docker_client) == []
 
 
+@pytest.mark.any_engine
 def test_a_deployment_keeps_its_network_although_the_file_is_damaged(
     rig: Rig, docker_client: DockerClient
 ) -> None:
@@ -378,6 +384,7 @@ def test_networks_come_from_the_private_pool_until_it_is_used_up(
 
 
 @pytest.mark.parametrize("text", ["ten", "8.8.0.0/16", "10.231.0.0/24", "10.231.0.1/16"])
+@pytest.mark.any_engine
 def test_invalid_private_pool_is_named_in_the_error(
     rig: Rig, monkeypatch: pytest.MonkeyPatch, text: str
 ) -> None:
@@ -386,6 +393,7 @@ def test_invalid_private_pool_is_named_in_the_error(
         rig.start("true")
 
 
+@pytest.mark.any_engine
 def test_smaller_subnets_are_used_when_the_engine_address_pools_are_exhausted(
     rig: Rig, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -425,11 +433,13 @@ def test_with_a_route_to_the_private_pool_the_networks_share_one_of_the_engines_
     assert len({subnet.supernet(new_prefix=16) for subnet in subnets}) == 1
 
 
+@pytest.mark.any_engine
 def test_container_and_network_names_differ_between_nodes() -> None:
     assert container.format_container_name("did:a", "x") != container.format_container_name("did:b", "x")
     assert network.format_network_name("did:a", "x") != network.format_network_name("did:b", "x")
 
 
+@pytest.mark.any_engine
 def test_container_is_removed_if_its_network_cannot_be_created(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:

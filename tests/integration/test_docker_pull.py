@@ -106,6 +106,7 @@ def test_credentials_come_from_the_operators_docker_config(
         removed(docker_client, reference)
 
 
+@pytest.mark.any_engine
 def test_broken_credential_helper_allows_public_pulls_and_is_named_for_private_ones(
     rig: Rig,
     store: Registry,

@@ -149,6 +149,7 @@ def test_job_keeps_its_versions_while_a_new_job_gets_the_newest(machine: Machine
     assert "Failed to fetch" in error.detail
 
 
+@pytest.mark.any_engine
 def test_reported_pins_cannot_add_a_package(machine: Machine) -> None:
     pins, _ = machine.run({"requirements.txt": "beta"}, "")
     forged = replace(pins, versions={**pins.versions, "gamma": "1.0"})
@@ -156,6 +157,7 @@ def test_reported_pins_cannot_add_a_package(machine: Machine) -> None:
     assert machine.run({"requirements.txt": "beta"}, "", pins=forged)[0] == pins
 
 
+@pytest.mark.any_engine
 def test_uv_lock_gives_the_locked_versions_and_the_project(machine: Machine) -> None:
     pyproject = f"""
         [project]
@@ -233,6 +235,7 @@ STANDARD = (
     ],
     ids=["poetry", "poetry.lock", "markers", "pyproject", "pylock", "script", "requirements", "nothing"],
 )
+@pytest.mark.any_engine
 def test_each_kind_of_project_gets_its_packages_and_its_modules(machine: Machine, files, versions) -> None:
     for version in ("1.1", "2.0"):
         publish_wheel(machine.index, "beta", version)
@@ -244,6 +247,7 @@ def test_each_kind_of_project_gets_its_packages_and_its_modules(machine: Machine
 
 
 @pytest.mark.parametrize("kind", ["uv", "poetry", "script"])
+@pytest.mark.any_engine
 def test_package_comes_from_the_index_that_the_project_names_for_it(machine: Machine, kind: str) -> None:
     for name in ("beta", "gamma"):
         publish_wheel(machine.index / "special", name, "0.5+special")
@@ -262,6 +266,7 @@ def test_package_comes_from_the_index_that_the_project_names_for_it(machine: Mac
     assert machine.run(files, "")[0].versions == {"beta": "0.5+special", "gamma": "1.0"}
 
 
+@pytest.mark.any_engine
 def test_wheel_in_the_project_is_installed_again_when_it_changes(machine: Machine) -> None:
     for word in ("old", "newer"):
         files = {"requirements.txt": "--no-index\n--find-links wheels\nown"}
@@ -270,6 +275,7 @@ def test_wheel_in_the_project_is_installed_again_when_it_changes(machine: Machin
         assert machine.finish(request)[1] == word
 
 
+@pytest.mark.any_engine
 def test_package_from_git_keeps_its_commit(machine: Machine) -> None:
     repository = machine.folder / "repository"
 
@@ -294,6 +300,7 @@ def test_package_from_git_keeps_its_commit(machine: Machine) -> None:
     assert run_job()[1] == "second"
 
 
+@pytest.mark.any_engine
 def test_project_that_is_no_valid_package_runs_with_a_short_warning(machine: Machine) -> None:
     backend = '[build-system]\nrequires = []\nbuild-backend = "backend"\nbackend-path = ["."]'
     files = {
@@ -309,6 +316,7 @@ def test_project_that_is_no_valid_package_runs_with_a_short_warning(machine: Mac
     assert output.endswith("trained")
 
 
+@pytest.mark.any_engine
 def test_project_that_takes_its_version_from_git_is_resolved_without_it(machine: Machine) -> None:
     backend = """
 import os, shutil
@@ -339,6 +347,7 @@ def build_editable(folder, *_):
     [({}, "lab.pth", "101"), ({"compiles": ""}, "lab.pth", "111"), ({}, "copied.py", "111")],
     ids=["points to its sources", "writes into the project", "copies its sources"],
 )
+@pytest.mark.any_engine
 def test_editable_project_is_built_again_only_if_it_must(machine: Machine, files, installed, builds) -> None:
     backend = '[build-system]\nrequires = []\nbuild-backend = "backend"\nbackend-path = ["."]'
     files = {"backend.py": EDITABLE_BACKEND, "lab.egg-info/PKG-INFO": "", **files}
@@ -353,6 +362,7 @@ def test_editable_project_is_built_again_only_if_it_must(machine: Machine, files
     assert "".join(outputs) == builds
 
 
+@pytest.mark.any_engine
 def test_local_package_is_built_from_todays_files(machine: Machine) -> None:
     pyproject = f'[project]\nname = "tools"\nversion = "1"\n{UV_BUILD}'
     for word in ("old", "new"):
@@ -378,6 +388,7 @@ def test_job_that_installs_a_package_changes_no_other_job(machine: Machine) -> N
     assert machine.run(files, SHOW_ALPHA, pins=pins)[1] == "1.0"
 
 
+@pytest.mark.any_engine
 def test_projects_share_no_bytecode_of_their_own(machine: Machine) -> None:
     same_time = "import os; os.utime('lab.py', (1, 1)); import lab"
     for word in ("one", "two"):
@@ -386,6 +397,7 @@ def test_projects_share_no_bytecode_of_their_own(machine: Machine) -> None:
     assert list(machine.cache.glob("environments/*/bytecode/**/beta/__init__.*.pyc"))
 
 
+@pytest.mark.any_engine
 def test_new_environment_has_the_bytecode_of_unchanged_packages_only(machine: Machine) -> None:
     machine.run({"requirements.txt": "alpha"}, "import alpha, beta")
     publish_wheel(machine.index, "alpha", "2.0", requires=["beta"])
@@ -404,6 +416,7 @@ def test_user_without_an_account_gets_an_environment(machine: Machine) -> None:
     assert machine.run({"requirements.txt": "alpha"}, SHOW_ALPHA, user="1234")[1] == "1.0"
 
 
+@pytest.mark.any_engine
 def test_index_with_a_password_works_and_the_cache_does_not_keep_it(machine: Machine) -> None:
     (machine.index / "password").touch()
     files = {"requirements.txt": "--extra-index-url http://ann:${TOKEN}@index:8000/\nbeta"}
@@ -417,6 +430,7 @@ def test_index_with_a_password_works_and_the_cache_does_not_keep_it(machine: Mac
     ]
 
 
+@pytest.mark.any_engine
 def test_opencv_needs_no_graphics_library(machine: Machine) -> None:
     with_windows = {"cv2/__init__.py": "raise ImportError('libGL.so.1: cannot open shared object file')"}
     publish_wheel(machine.index, "opencv-python", "4.1", files=with_windows)
@@ -442,6 +456,7 @@ def test_failures_before_the_command_have_the_cause(machine: Machine) -> None:
         machine.rig.docker.start(machine.build_request({}, "torchrun"))
 
 
+@pytest.mark.any_engine
 def test_jobs_that_start_together_install_once(machine: Machine) -> None:
     first, second = (machine.build_request({"requirements.txt": "beta"}, "true") for _ in range(2))
     with ThreadPoolExecutor() as pool, machine.hold_install(first) as first_start:
@@ -495,6 +510,7 @@ def test_cancelled_install_leaves_no_container_and_no_complete_environment(machi
     assert machine.run({"requirements.txt": "alpha"}, SHOW_ALPHA)[1] == "1.0"
 
 
+@pytest.mark.any_engine
 def test_install_after_a_power_cut_does_not_trust_the_unpacked_files(machine: Machine) -> None:
     machine.run({"requirements.txt": "alpha"}, "")
     (marker,) = machine.cache.glob("environments/*/versions.json")
@@ -506,6 +522,7 @@ def test_install_after_a_power_cut_does_not_trust_the_unpacked_files(machine: Ma
     assert machine.run({"requirements.txt": "alpha"}, SHOW_ALPHA)[1] == "1.0"
 
 
+@pytest.mark.any_engine
 def test_install_that_stands_still_is_given_up_for_now(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -516,6 +533,7 @@ def test_install_that_stands_still_is_given_up_for_now(
     assert (error.detail, error.transient) == ("the installation stands still", True)
 
 
+@pytest.mark.any_engine
 def test_install_does_not_take_the_space_of_the_machines_owner(machine: Machine) -> None:
     is_short = threading.Event()
     request = machine.build_request({"requirements.txt": "alpha"}, "true", is_disk_short=is_short.is_set)

@@ -101,6 +101,7 @@ def test_stats_omit_containers_that_are_not_running(rig: Rig) -> None:
     assert rig.docker.read_stats([execution.execution_id, "never-was"]) == {}
 
 
+@pytest.mark.any_engine
 def test_hanging_engine_does_not_delay_stats_of_known_containers(
     rig: Rig, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

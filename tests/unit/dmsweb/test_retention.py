@@ -284,6 +284,7 @@ def moments(begin: datetime, count: int) -> Iterator[datetime]:
 
 
 @pytest.mark.long
+@pytest.mark.sqlite
 def test_thirty_days_of_a_busy_site_stay_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     # With limits of some days, so that thirty of them are long.
     few = {"capabilities.AuditEntry": 2_000, "node.NodeEvent": 500, "deployments.ExecSession": 1_000}

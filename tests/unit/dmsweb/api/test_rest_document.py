@@ -24,6 +24,7 @@ from schemathesis.specs.openapi import checks
 
 from tests.support.examples import get_search_length, get_search_seed, is_full_run, is_soak
 from tests.support.require import ROOT
+from tests.support.rotation import rotate
 from tests.support.web.access_matrix import roll_back_changes
 from tests.support.web.generated_requests import (
     Rows,
@@ -137,7 +138,7 @@ def operations() -> list[Any]:
     return all_operations()
 
 
-@pytest.fixture(params=range(SLICES))
+@pytest.fixture(params=rotate(range(SLICES), 2, others=pytest.mark.soak))
 def some_operations(request: pytest.FixtureRequest) -> list[Any]:
     """A slice of the operations, so that no single test takes many minutes."""
     return all_operations()[request.param :: SLICES]
@@ -239,6 +240,7 @@ def test_boundary_values_cause_no_server_error(judge: Judge, some_operations: li
 
 @pytest.mark.long
 @pytest.mark.parametrize("mode", list(GenerationMode))
+@pytest.mark.sqlite
 def test_generated_requests_cause_no_server_error(
     judge: Judge, some_operations: list[Any], mode: GenerationMode
 ) -> None:

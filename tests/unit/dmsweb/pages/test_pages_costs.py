@@ -259,7 +259,14 @@ def charge_a_sweep(site, begin, count):
 
 
 @pytest.mark.parametrize("form", ["statement", "page", "csv"])
-@pytest.mark.parametrize("many", [2_000, pytest.param(100_000, marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    "many",
+    [
+        2_000,
+        pytest.param(20_000, marks=[pytest.mark.long, pytest.mark.sqlite]),
+        pytest.param(100_000, marks=[pytest.mark.long, pytest.mark.soak]),
+    ],
+)
 def test_large_monthly_statement_has_bounded_queries_and_memory(people, lab, many, form):
     browser, costs = people.client("alice"), []
     begin = (timezone.now().replace(day=1) - timedelta(days=1)).replace(day=1)
