@@ -76,7 +76,7 @@ AT_RISK: Final[dict[str, tuple[NeedFinder, ...]]] = {
     "/dms/user/role": TOKENS,
 }
 # The needs whose loss is a loss of data, which a script has to confirm. A behavior called `delete` says that itself.
-DELETES: Final[dict[str, tuple[NeedFinder, ...]]] = {
+DATA_AT_RISK: Final[dict[str, tuple[NeedFinder, ...]]] = {
     "/dms/node/deployment/prune": (data.find_container_needs,),
     "/dms/node/onboarding/offboard": (data.find_container_needs,),
     "/dms/node/peers/end": (data.find_container_needs,),
@@ -101,5 +101,5 @@ def register_watches() -> None:
         WATCHES[path] = ImpactWatch(
             partial(start_needs_watch, finders),
             can_roll_back=path not in WARN_ONLY,
-            begin_data=partial(start_needs_watch, DELETES.get(path, ())),
+            begin_data_watch=partial(start_needs_watch, DATA_AT_RISK.get(path, ())),
         )

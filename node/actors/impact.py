@@ -30,12 +30,12 @@ class ImpactWatch:
     """The check of one behavior. `begin` returns None if no work needs anything that the behavior can take.
 
     A behavior that `can_roll_back` writes only rows before its commit, and waits for no other machine.
-    `begin_data` checks only the needs whose loss is a loss of data.
+    `begin_data_watch` checks only the needs whose loss is a loss of data.
     """
 
     begin: Callable[[Identity], Recheck | None]
     can_roll_back: bool = True
-    begin_data: Callable[[Identity], Recheck | None] = lambda caller: None
+    begin_data_watch: Callable[[Identity], Recheck | None] = lambda caller: None
 
 
 # By the paths of behaviors. `deployments` fills it when Django starts.
@@ -58,7 +58,7 @@ def watch_impact(path: str, caller: Identity, impact: Impact | None) -> Iterator
         yield
         return
     needs_confirmation = impact.ask_first and watch.can_roll_back
-    recheck_data = _start_watch(watch.begin_data, caller) if needs_confirmation else None
+    recheck_data = _start_watch(watch.begin_data_watch, caller) if needs_confirmation else None
     with transaction.atomic() if needs_confirmation else nullcontext():
         yield
         warnings = _collect_warnings(recheck)

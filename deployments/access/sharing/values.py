@@ -17,8 +17,8 @@ from deployments.models import Array, Deployment
 from deployments.selectors import describe_access_denial
 from deployments.spec.ensemble.redaction import HIDDEN, format_redacted_source, redact_ensemble
 
-REVEALING: Final = ("/dms/node/deployment/update", "/dms/node/allocation/exec")
-SUBMITTING: Final = ("/dms/node/deployment/new", "/dms/node/deployment/array/new")
+PATHS_THAT_REVEAL: Final = ("/dms/node/deployment/update", "/dms/node/allocation/exec")
+PATHS_THAT_SUBMIT: Final = ("/dms/node/deployment/new", "/dms/node/deployment/array/new")
 
 
 def may_read_values(identity: Identity, deployment: Deployment) -> bool:
@@ -32,7 +32,7 @@ def may_read_array_values(identity: Identity, array: Array) -> bool:
 
 
 def _may_read(identity: Identity, owner_id: int, describe_denial: Callable[[str], str]) -> bool:
-    paths = (*SUBMITTING, *REVEALING) if identity.pk == owner_id else REVEALING
+    paths = (*PATHS_THAT_SUBMIT, *PATHS_THAT_REVEAL) if identity.pk == owner_id else PATHS_THAT_REVEAL
     return any(authorize(identity, path).allowed and not describe_denial(path) for path in paths)
 
 

@@ -14,7 +14,7 @@ from capabilities.services import authorize
 from deployments.messages import After
 from deployments.models import Dataset, Deployment, Schedule
 from deployments.needs import data
-from deployments.needs.commands import AT_RISK, DELETES
+from deployments.needs.commands import AT_RISK, DATA_AT_RISK
 from deployments.needs.removal_warnings import preview_leaving, preview_site_end
 from deployments.needs.watch import start_needs_watch
 from deployments.operations.schedule.clock import advance_schedule
@@ -100,7 +100,9 @@ def test_refusal_says_whether_data_would_be_deleted(site):
 def test_each_behavior_that_can_delete_data_needs_confirmation_or_is_called_delete():
     losses = {data.find_container_needs, data.find_results_needs, data.find_volume_needs}
     for path, finders in AT_RISK.items():
-        assert path.endswith("/delete") or losses.intersection(finders) <= set(DELETES.get(path, ())), path
+        assert path.endswith("/delete") or losses.intersection(finders) <= set(DATA_AT_RISK.get(path, ())), (
+            path
+        )
 
 
 def test_replacement_asks_before_an_unchanged_service_loses_its_files(site):
