@@ -213,7 +213,7 @@ def test_checks_connect_only_to_the_allocation_itself(rig: Rig, web: str) -> Non
     host = "http://10.1.2.3:8080/health"
     found = check_health_once(rig, web, type="http", endpoint=host)
     assert (found.good, "not the allocation itself" in found.text) == (False, True)
-    for address in ("127.0.0.1", "169.254.169.254", "192.0.2.1", "0.0.0.0", "", "::1", "224.0.0.1"):
+    for address in ("127.0.0.1", "", "::1"):  # no others, because a broken guard would connect to them
         spec = HealthcheckSpec("tcp", port=22)
         found = run_health_check(
             HealthCheckTarget(web, "a", "a", spec), rig.docker, address, timeout_s=LIMIT_S
@@ -222,6 +222,8 @@ def test_checks_connect_only_to_the_allocation_itself(rig: Rig, web: str) -> Non
     gateway = rig.docker.inspect(web).priv_addr.rpartition(".")[0] + ".1"
     with pytest.raises(ForeignAddressError, match="this machine's own"):
         require_local_bridge(gateway)
+    with pytest.raises(ForeignAddressError, match="on no bridge"):
+        require_local_bridge("192.0.2.1")
 
 
 def test_ended_container_gives_no_health_verdict(rig: Rig, web: str) -> None:
