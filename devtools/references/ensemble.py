@@ -42,7 +42,32 @@ that begins with an executor or a type, such as "docker:" or "task:", applies on
 DURATION = ", such as 30s; a bare number is nanoseconds"
 IGNORED = {path.replace(".*", ""): reason for path, reason in IGNORED_FIELDS.items()}
 SECTION_NOTES = {
-    "weights": "Each field weighs one property of a machine that bids. A higher weight makes it count more."
+    "weights": "Each field weighs one property of a machine that bids. A higher weight makes it count more.",
+    "Root": "Anchors and merge keys work, and a duplicate key is an error. Allocation names have 1 to 63 letters, "
+    "digits and inner hyphens. `metadata.external_volumes` lists volumes, separated by spaces, that must already "
+    "exist and that `delete --volumes` keeps.",
+    "allocations.execution": "`cmd` and `entrypoint` are lists of arguments, so a shell command is "
+    '`[sh, -c, "..."]`. Any `restart_policy` except `no` implies `failure_recovery: one_for_one`. `labels` cannot '
+    "begin with `dms.`, and are not set on another site. `cpuset` reserves no cores. A VM's `kernel_image` is a "
+    "bzImage, or an ELF kernel with `CONFIG_PVH`. The type `firecracker` also runs in QEMU: its kernel needs virtio "
+    "over PCI, and a reboot or a panic ends it as completed.",
+    "allocations.execution.pre_start": "Up to 20 hooks of each kind run in order, for every replica and every "
+    "restart, and their output goes to the log. A failure skips the remaining hooks. `pre_start` hooks have an hour "
+    "in total, and the attempt fails if one fails. They get the allocation's volumes, files, networks, variables and "
+    "limits, but not its user, working directory, entrypoint, GPUs or extra rights.",
+    "allocations.execution.post_start": "`post_start` hooks have an hour in total, and a failure kills the "
+    "container. `pre_stop` hooks have the `stop_grace_period`, but at least 30 s, and the stop continues after a "
+    "failure. They do not run if the container is killed, or its lease has expired.",
+    "allocations.healthcheck": "`interval` is at least half a second, and `timeout` at most 60 s. `http` and `tcp` "
+    "checks use IPv4 without TLS, and follow no redirects. `type: image` changes the timing of the image's "
+    "`HEALTHCHECK`, and `type: none` disables it. The executor `process` supports only `command`, and `vm` only "
+    "`http`, with a `start_period` of 5 minutes by default.",
+    "allocations.healthcheck.response": "The first 64 KiB are compared. By default, an HTTP body must equal the "
+    "value, and the output of a command or a TCP port must contain it.",
+    "allocations.rollback": "Without this map, a rollback inherits only the `order` of `update`.",
+    "supervisor": "`OneForOne` restarts the failed allocation, `AllForOne` the whole group, and `RestForOne` the "
+    "failed allocation and those after it in the order of `depends_on`. The innermost supervisor acts first, and its "
+    "parent takes over when the restart limit is used up.",
 }
 KINDS = {"array": "list", "object": "map", "string": "text", "integer": "number", "boolean": "true or false"}
 
@@ -68,8 +93,8 @@ def _section(path: str, schema: Schema, seen: list[tuple[Schema, str]]) -> Itera
     """Yield the table of a map, and then those of the maps inside it. Equal maps are listed once."""
     fields = schema["properties"]
     yield f"{'###' if path.count('.') > 1 else '##'} {path or 'Root'}"
-    if path in SECTION_NOTES:
-        yield SECTION_NOTES[path]
+    if note := SECTION_NOTES.get(path or "Root"):
+        yield note
     if same := next((other for known, other in seen if known == fields), None):
         yield f"The fields are the same as in `{same}`."
         return

@@ -3,6 +3,10 @@
 `fill` writes the ensemble for the values of the form. `read` finds the values in such a text again, so people can
 change either side. A line whose mark is empty is left out. Values become JSON, which YAML reads as the same text or
 number, so that no value changes the structure.
+
+`NAME.form.json` has a `name`, a `description`, a `group` for the gallery, and `fields` by mark. A field has a `label`
+and a `type` (see `Kind`). Its `default` is written as in an ensemble, while an `example` is only a hint in the empty
+field. A `gpus` field can have `"requires": {"min_cuda": "12"}`, which applies while `image` has its default.
 """
 
 from __future__ import annotations

@@ -35,7 +35,8 @@ HOST = {
     "Ulimits": ("ulimits",),
     "UTSMode": ("uts",),
 }
-# The node sets these for every container (docs/reference/compose.md). They are compared where the file names them.
+# The node sets these for every container (docs/services/compose-and-apps.md).
+# They are compared where the file names them.
 LIMITS = {
     "Memory": ("mem_limit", "deploy"),
     "NanoCpus": ("cpus", "deploy"),

@@ -1,4 +1,9 @@
-"""Reads what templates say beyond compose, and refuses what a catalogue may not say."""
+"""Reads what templates say beyond compose, and refuses what a catalogue may not say.
+
+The dialect is Coolify's. A mount with `content` is a file with mode 0755, in which no variable is substituted. A
+service without `restart` gets `unless-stopped`, or `on-failure` with `exclude_from_hc`. `SERVICE_URL_ID` without a port
+takes the one from the `port` comment, then from `expose`, then from the health check, and otherwise 80.
+"""
 
 from __future__ import annotations
 
