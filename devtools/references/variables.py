@@ -145,6 +145,7 @@ GROUPS: dict[str, list[Variable]] = {
             "The [mapping of the provider's groups](../operating/users.md#map-groups-to-roles-and-teams) to "
             "roles and teams.",
         ),
+        V("DMS_OIDC_CLOCK_LEEWAY_S", "How much the clocks of the site and the provider may differ."),
         V("DMS_OIDC_GROUPS_CLAIM", "The claim that contains the groups.", "`groups`"),
         V("DMS_OIDC_LOGIN_MAX_S", "How long a login through the provider lasts."),
         V("DMS_API_TOKEN_LIFETIME_S", "The default lifetime of an API token."),
@@ -198,6 +199,12 @@ GROUPS: dict[str, list[Variable]] = {
             "`10.213.0.0/16`",
         ),
         V(
+            "DMS_PORT_OWN_FROM",
+            "The lowest public port for the site's own users, unless a preference sets it.",
+        ),
+        V("DMS_PORT_RANGE_FROM", "The lowest public port for other sites, unless a preference sets it."),
+        V("DMS_PORT_RANGE_TO", "The highest public port, unless a preference sets it."),
+        V(
             "DMS_PORTS_BIND",
             "The address on which [public ports](../operating/machines.md#ports) listen.",
             "all",
@@ -209,7 +216,9 @@ GROUPS: dict[str, list[Variable]] = {
         ),
         V(
             "DMS_GEOIP_MMDB",
-            "A GeoIP database from which the node determines its [location](../operating/machines.md#location).",
+            "A GeoIP database from which the node determines its [location](../operating/machines.md#location). "
+            "Three libp2p peers in different networks must agree on its address. "
+            "Behind a VPN, the result is wrong.",
         ),
         V("DMS_ONBOARD_MAX_PERCENT", "The maximum percentage of its resources that a machine may offer."),
         V("DMS_CONTAINER_PIDS_MAX", "The maximum number of processes and threads in a container."),

@@ -281,7 +281,7 @@ def test_user_namespace_advice_names_only_the_blocking_setting(
 def test_manual_contains_the_apparmor_profile_that_doctor_suggests() -> None:
     assert (
         f"'{namespaces.format_apparmor_profile(Path('/usr/bin/bwrap'))}'"
-        in (ROOT / "docs/operating/machines.md").read_text()
+        in (ROOT / "docs/site/machine-settings.md").read_text()
     )
 
 

@@ -164,7 +164,7 @@ class Network(World):
     def started(self, deployment: Deployment, instance: Instance) -> None:
         for node, other, running in self.executions():
             if self._conflicts(deployment, instance, other, running):
-                # The exception of docs/reference/remote-deployments.md: a provider has not yet given up a node
+                # The exception of docs/jobs/interruptions.md: a provider has not yet given up a node
                 # that it cannot reach.
                 kept = node.works or node.site is self.home or (running.fenced and not running.live)
                 ended = self.home.deployments[other.rows.id].rows.ended
