@@ -16,7 +16,14 @@ from mkdocs.structure.pages import Page
 
 ROOT = Path(__file__).resolve().parents[1]
 sys.path.insert(0, str(ROOT))
-from dmsweb.manual.contents import CONTENTS, load_chapters  # noqa: E402 - found only now
+from dmsweb.manual.contents import (  # noqa: E402 - found only now
+    CHANGELOG_PAGE,
+    CONTENTS,
+    load_chapters,
+    read_page,
+    read_root_page,
+    redirect_changelog_links,
+)
 from dmsweb.manual.pages import format_heading_anchor  # noqa: E402
 
 CODE_OR_ESCAPE = re.compile(r"`[^`\n]+`|\\([<$])")
@@ -36,17 +43,18 @@ def on_config(config: MkDocsConfig) -> None:
 
 
 def on_files(files: Files, config: MkDocsConfig) -> None:
-    """Add the README, with its links as seen from `docs/`."""
-    readme = (ROOT / "README.md").read_text(encoding="utf-8")
-    moved = re.sub(r"\]\((?!\w+:|#)", "](../", readme).replace("](../docs/", "](")
-    files.append(File.generated(config, "index.md", content=moved))
+    """Add the README and the changelog, which lie beside `docs/`."""
+    files.append(File.generated(config, "index.md", content=read_root_page(ROOT / "README.md")))
+    files.append(File.generated(config, f"{CHANGELOG_PAGE}.md", content=read_page(CHANGELOG_PAGE)))
 
 
 def on_page_markdown(markdown: str, page: Page, **_others: object) -> str:
     """Name the files of the source, which the site lacks, and undo the escapes that only GitHub's Markdown knows."""
     to_checkout = re.escape("../" * len(Path(page.file.src_uri).parts))
     link_to_source = re.compile(rf"\[([^\]]+)\]\({to_checkout}([^)]+)\)")
-    named = link_to_source.sub(r'<span title="In the source: \2">\1</span>', markdown)
+    named = link_to_source.sub(
+        r'<span title="In the source: \2">\1</span>', redirect_changelog_links(markdown)
+    )
     return CODE_OR_ESCAPE.sub(
         lambda match: escape(match[1]) if match[1] else match[0].replace(r"\|", "|"), named
     )

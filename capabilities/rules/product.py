@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 ROOT: Final = Path(__file__).resolve().parents[2]
+CHANGELOG: Final = ROOT / "CHANGELOG.md"
 # The package `dmsweb-client` has only the command line and the Python API: see `dmsweb.client_package`.
 CLIENT_ONLY: Final = ROOT.name == "_bundled"
 INSTALLED: Final = CLIENT_ONLY or ROOT.name == "_rooms"

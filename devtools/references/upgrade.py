@@ -1,32 +1,35 @@
-"""The steps of an upgrade, from the list that `doctor` uses."""
+"""The upgrade steps in the changelog, from the list that `doctor` uses."""
 
 from __future__ import annotations
 
-from itertools import groupby
+import re
 
-from devtools.references.tables import page, table
+from devtools.references.tables import table
 from dmsweb.launch.doctor.upgrade import load_upgrade_steps
 
-INTRODUCTION = """\
-# Upgrade notes by release
-
-Some upgrades change how a site behaves, and need a step from you. Read the section of the release that you upgrade
-from, and all sections above it. [Upgrade](upgrade.md) describes the upgrade itself.
-
-After the upgraded site has started, this command lists the steps that apply to it:
-
-    ./dms doctor
-
-The command detects only the cases that are marked *yes*. Check the other cases yourself."""
+GENERATED_STEPS = re.compile(
+    r"^(?P<start><!-- steps from (?P<release>[\d.]+):[^\n]*-->)$.*?^(?P<end><!-- end of steps -->)$",
+    re.MULTILINE | re.DOTALL,
+)
 
 
-def upgrade_page() -> str:
-    """Return the page in Markdown."""
-    blocks = [INTRODUCTION]
-    for release, group in groupby(load_upgrade_steps(), key=lambda step: step.release):
-        rows = [(step.have, step.do, "yes" if step.sign else "no") for step in group]
-        blocks += [
-            f"## From release {release}",
-            table(("if you have", "do this", "detected by `doctor`"), rows),
-        ]
-    return page(*blocks)
+def insert_upgrade_steps(changelog: str) -> str:
+    """Return the changelog with each release's steps between its markers. The rest is written by hand."""
+    marked = sorted(match["release"] for match in GENERATED_STEPS.finditer(changelog))
+    declared = sorted({step.release for step in load_upgrade_steps()})
+    if marked != declared:
+        raise ValueError(
+            f"CHANGELOG.md has markers for the steps from {marked}, but needs them for {declared}"
+        )
+    return GENERATED_STEPS.sub(
+        lambda match: "\n\n".join([match["start"], _render_steps(match["release"]), match["end"]]), changelog
+    )
+
+
+def _render_steps(release: str) -> str:
+    rows = (
+        (step.have, step.do, "yes" if step.sign else "no")
+        for step in load_upgrade_steps()
+        if step.release == release
+    )
+    return table(("if you have", "do this", "detected by `doctor`"), rows)

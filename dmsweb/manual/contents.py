@@ -7,10 +7,12 @@ from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
-from capabilities.rules.product import ROOT
+from capabilities.rules.product import CHANGELOG, ROOT
 
 DOCS = ROOT / "docs"
 CONTENTS = "contents"
+CHANGELOG_PAGE = "changelog"
+COMMENT_LINE = re.compile(r"^<!--.*-->\n", re.MULTILINE)
 HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
 # | [Title](folder/name.md) | topic |
 ROW = re.compile(r"^\| (.+) \| (.+) \|$", re.MULTILINE)
@@ -37,7 +39,7 @@ class Chapter:
 @cache
 def load_chapters() -> tuple[Chapter, ...]:
     """Return each heading of the contents whose table lists pages."""
-    _, *parts = HEADING.split((DOCS / f"{CONTENTS}.md").read_text(encoding="utf-8"))
+    _, *parts = HEADING.split(read_page(CONTENTS))
     parsed = (
         Chapter(title, _parse_entries(text)) for title, text in zip(parts[::2], parts[1::2], strict=True)
     )
@@ -62,7 +64,26 @@ def find_chapter(name: str) -> Chapter | None:
 @cache
 def map_page_sources() -> dict[str, Path]:
     """Return the Markdown of each page by its name. Addresses are looked up here, and never joined to a path."""
-    return {path.relative_to(DOCS).with_suffix("").as_posix(): path for path in sorted(DOCS.rglob("*.md"))}
+    pages = {path.relative_to(DOCS).with_suffix("").as_posix(): path for path in sorted(DOCS.rglob("*.md"))}
+    return pages | {CHANGELOG_PAGE: CHANGELOG}
+
+
+def read_page(name: str) -> str:
+    """Return the Markdown of a page, with links that work within the manual."""
+    path = map_page_sources()[name]
+    markdown = read_root_page(path) if path.parent == ROOT else path.read_text(encoding="utf-8")
+    return redirect_changelog_links(markdown)
+
+
+def read_root_page(path: Path) -> str:
+    """Return a page that lies beside `docs/`, as if it lay in it. Help would show its comments as text."""
+    markdown = COMMENT_LINE.sub("", path.read_text(encoding="utf-8"))
+    return re.sub(r"\]\((?!\w+:|#)", "](../", markdown).replace("](../docs/", "](")
+
+
+def redirect_changelog_links(markdown: str) -> str:
+    """Lead the links to the changelog, which lies beside `docs/`, to its page in the manual."""
+    return markdown.replace(f"../{CHANGELOG.name}", f"{CHANGELOG_PAGE}.md")
 
 
 @cache

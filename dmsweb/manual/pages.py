@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 from django.urls import reverse
 from django.utils.safestring import SafeString
 
-from dmsweb.manual.contents import map_attachments, map_page_sources
+from dmsweb.manual.contents import map_attachments, map_page_sources, read_page
 
 if TYPE_CHECKING:
     from markdown_it.token import Token
@@ -56,7 +56,7 @@ class ManualPage:
 @cache
 def load_manual_page(name: str) -> ManualPage:
     """Return the page that `map_page_sources` has under this name."""
-    return parse_manual_page(name, map_page_sources()[name].read_text(encoding="utf-8"))
+    return parse_manual_page(name, read_page(name))
 
 
 def parse_manual_page(name: str, markdown: str) -> ManualPage:

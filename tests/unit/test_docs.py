@@ -119,11 +119,12 @@ def test_guide_has_examples_and_uses_no_command_aliases() -> None:
 def test_generated_pages_are_up_to_date(tmp_path: Path) -> None:
     # Commands are listed in the order of their imports, which other tests have changed in this process.
     subprocess.run([sys.executable, ROOT / "manage.py", "manual", "--folder", tmp_path], check=True)
-    assert (tmp_path / "reference/commands.md").exists()
+    assert (tmp_path / "docs/reference/commands.md").exists()
+    assert (tmp_path / "CHANGELOG.md").exists()
     stale = [
         path.name
         for path in tmp_path.rglob("*.*")
-        if path.read_bytes() != (ROOT / "docs" / path.relative_to(tmp_path)).read_bytes()
+        if path.read_bytes() != (ROOT / path.relative_to(tmp_path)).read_bytes()
     ]
     assert stale == [], "make them again: python manage.py manual"
 

@@ -1,4 +1,4 @@
-"""`manual` writes the generated files of `docs/`."""
+"""`manual` writes the generated files of `docs/`, and the upgrade steps in the changelog."""
 
 from __future__ import annotations
 
@@ -7,19 +7,19 @@ from typing import Any
 
 from django.core.management.base import BaseCommand, CommandParser
 
+from capabilities.rules.product import ROOT
 from devtools.references import references
-from dmsweb.manual.contents import DOCS
 
 
 class Command(BaseCommand):
-    """Run it after a change of a command, a limit, a listed setting or the format of ensembles."""
+    """Run it after a change of a command, a limit, a listed setting, an upgrade step or the format of ensembles."""
 
-    help = "Write the generated pages of the manual, and the schema of ensembles, into docs/."
+    help = "Write the generated pages of the manual, the schema of ensembles, and the changelog's steps."
     requires_system_checks = ()
 
     def add_arguments(self, parser: CommandParser) -> None:
         """Accept another folder."""
-        parser.add_argument("--folder", type=Path, default=DOCS, help="Write them into this folder instead.")
+        parser.add_argument("--folder", type=Path, default=ROOT, help="Write them below this folder instead.")
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Write each file, and name it."""

@@ -8,13 +8,13 @@ from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
+from capabilities.rules.product import CHANGELOG
 from dmsweb.home import Home
 from dmsweb.launch.doctor.check import CheckResult
 from dmsweb.launch.processes import table
 
 NAME = "upgrade"
 NOTE = ("run", "upgraded.json")
-PAGE = "docs/operating/upgrade-steps.md"
 COST = "this release treats that differently"
 NAMES_SHOWN = 5
 
@@ -53,7 +53,8 @@ def check_upgrade_steps(home: Home) -> list[CheckResult]:
     applicable = [step for step in possible if step.sign in note["signs"]]
     summary = (
         f"from release {note['release']} on {note['day']}; steps that applied at the last start: {len(applicable)}; "
-        f"steps that only you can judge: {sum(not step.sign for step in possible)} ({PAGE})"
+        f"steps that only you can judge: {sum(not step.sign for step in possible)} "
+        f"(see the changelog under Help, or {CHANGELOG})"
     )
     checks = (
         CheckResult(

@@ -91,9 +91,16 @@ def test_html_in_a_page_is_escaped_and_source_links_show_their_path() -> None:
     assert [one.anchor for one in page.sections] == ["a", "a-1"]
 
 
+def test_help_shows_the_changelog_without_its_markers(people: People) -> None:
+    page = people.client("bob").get("/help/changelog/").text
+    assert '<h3 id="upgrade-steps-from-06">' in page
+    assert 'href="/help/changelog/#add-a-certificate-to-etcd"' in page
+    assert "end of steps" not in page
+
+
 def test_the_package_and_the_image_carry_the_manual() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     included = project["tool"]["hatch"]["build"]["targets"]["wheel"]["force-include"]
-    for name in ("docs", "README.md"):
+    for name in ("docs", "README.md", "CHANGELOG.md"):
         assert included[name] == f"dmsweb/_rooms/{name}"
         assert f"!{name}" in (ROOT / ".dockerignore").read_text().split()

@@ -10,7 +10,9 @@ from django.db import connection
 from django.db.migrations.recorder import MigrationRecorder
 from django.utils import timezone
 
+from capabilities.rules.product import CHANGELOG
 from deployments.models import Deployment
+from devtools.references.upgrade import insert_upgrade_steps
 from dmsweb.home import Home
 from dmsweb.launch.doctor.upgrade import check_upgrade_steps, load_upgrade_steps
 from dmsweb.setup.upgraded import FIRST, FIRST_MISSING_MIGRATION, SHOWN_FOR, SIGNS, record_upgrade_steps
@@ -57,6 +59,19 @@ def test_each_upgrade_condition_has_a_step_and_each_release_its_migration() -> N
     }
 
 
+def test_changelog_gets_back_a_step_that_was_edited_by_hand() -> None:
+    changelog = CHANGELOG.read_text(encoding="utf-8")
+    edited = changelog.replace("| passkeys |", "| keys |")
+    assert edited != changelog
+    assert insert_upgrade_steps(edited) == changelog
+
+
+def test_changelog_without_the_markers_of_a_release_is_refused() -> None:
+    changelog = CHANGELOG.read_text(encoding="utf-8")
+    with pytest.raises(ValueError, match="has markers for"):
+        insert_upgrade_steps(changelog.replace("<!-- steps from 0.5:", "<!--"))
+
+
 def test_new_site_gets_no_upgrade_steps(home: Home) -> None:
     assert told(home) == []
 
@@ -80,6 +95,7 @@ def test_the_steps_of_earlier_releases_do_not_apply(home: Home) -> None:
     upgrade(FIRST_MISSING_MIGRATION["0.3"])
     (summary,) = told(home)
     assert summary.startswith("from release 0.3 on ")
+    assert summary.endswith(f"{ROOT}/CHANGELOG.md)")
 
 
 def test_upgrade_steps_are_hidden_after_a_while(home: Home) -> None:
