@@ -2,7 +2,7 @@
 
 .venv/bin/python -m tests.e2e.pictures [FOLDER]
 
-The README's picture is the top of one that `week/test_job_page.py` saves in the folder DMS_PICTURES.
+job.png is the top of one that `week/test_job_page.py` saves in the folder DMS_PICTURES.
 The wheel contains them, so reduce new ones to 256 colours, for example with pngquant.
 """
 
@@ -12,12 +12,16 @@ import re
 import sys
 from contextlib import ExitStack
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from playwright.sync_api import Browser, expect
 
+from dmsweb.client import Client
+from tests.e2e import test_comparison
 from tests.e2e.browser import Visitor, log_in, open_window, run_chromium, unfold_form
 from tests.support.home import HOME
 from tests.support.live.operations import remove_all_work
+from tests.support.live.result_copies import IMAGE
 from tests.support.require import ROOT
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
@@ -66,6 +70,24 @@ def main(folder: Path) -> None:
         lab.cli("deploy", "-f", "-", "--wait", stdin=TRAINING)
         wait_for(lambda: used(admin), timeout_s=30, what="a sample", every_s=1)
         keep(admin, folder, "usage")
+        compare_runs(admin, lab, folder)
+
+
+def compare_runs(admin: Visitor, lab: Site, folder: Path) -> None:
+    """Run the sweep of the comparison's test to its end, and show its curves."""
+    with TemporaryDirectory() as project, Client(home=lab.home) as client:
+        # The script waits for that file after half of its steps.
+        Path(project, "train.sh").write_text(f"touch /tmp/finish{test_comparison.TRAINING}")
+        grid = {"LR": test_comparison.RATES}
+        sweep = client.run(
+            IMAGE, ["sh", "train.sh"], grid=grid, name="rates", upload=project, results="out", cpu=0.2
+        )
+        sweep.wait()
+    page = admin.open(f"/deployments/compare/?run={sweep.id}")
+    expect(page.get_by_role("region", name="Best run")).to_contain_text("0.807", timeout=60_000)
+    expect(page.locator(".comparison-notes")).to_have_count(0, timeout=60_000)
+    expect(page.get_by_role("img", name="val_accuracy of 4 runs by step").locator("canvas")).to_be_visible()
+    keep(admin, folder, "compare")
 
 
 def used(admin: Visitor) -> bool:

@@ -47,7 +47,7 @@ def test_example_finishes_although_the_lender_shuts_down(
             assert terminal.process.wait(TIMEOUT_S) == 0
             output = terminal.screen.read_text()
 
-    assert list_stale_lines(read_readme_output(), output) == []
+    assert list_stale_lines(read_readme_output("interrupted"), output) == []
     assert undisturbed_run.wait(TIMEOUT_S) == 0
     assert (project / "out/model.pt").read_bytes() == (tmp_path / "out/model.pt").read_bytes()
 
@@ -69,12 +69,15 @@ def test_lightning_continues_after_a_shutdown_and_the_fix_of_a_crash(tmp_path: P
             lender.shut_down()
             lender.boot()
             assert terminal.process.wait(TRAINING_S) == 1, terminal.screen.read_text()
-            assert "from lightning_logs/version_0/checkpoints/epoch=0-" in terminal.screen.read_text()
+            output = terminal.screen.read_text()
+            assert "from lightning_logs/version_0/checkpoints/epoch=0-" in output
 
         (project / "train.py").write_text(fixed)
         with open_terminal(laptop, project, *command) as terminal:
             assert terminal.process.wait(TRAINING_S) == 0, terminal.screen.read_text()
             assert "from lightning_logs/version_1/checkpoints/epoch=2-step=300" in terminal.screen.read_text()
+            output += terminal.screen.read_text()
+        assert list_stale_lines(read_readme_output("a bug"), output) == []
         assert homes.wait_for_job() == job_id
         # Each of the four epochs has saved 200 MB. The rest is for headers and acknowledgements.
         assert 600e6 < laptop.count_network_bytes() - bytes_before < 4 * 200e6 * 1.15

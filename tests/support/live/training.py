@@ -45,14 +45,15 @@ SLOW_PYTHON = replace(
 
 def read_readme_command(script: str = "train.py") -> list[str]:
     """Return the README's `run` for a terminal in the project's folder, which may be a copy of the example."""
-    command = re.search(rf"\./dms (run .*) {README_SCRIPT}$", (ROOT / "README.md").read_text(), re.M)[1]
+    command = re.search(r"^ +dms (run .*) train\.py$", (ROOT / "README.md").read_text(), re.M)[1]
     return [*shlex.split(command), script]
 
 
-def read_readme_output() -> str:
-    """Return the lines of that command's output that the README shows."""
-    shown = re.search(r"```text\n(.*?)```", (ROOT / "README.md").read_text(), re.S)[1]
-    return shown.replace("...\n", "")
+def read_readme_output(containing: str) -> str:
+    """Return the lines of that command's output that the README shows in the block with this text."""
+    blocks = re.findall(r"```text\n(.*?)```", (ROOT / "README.md").read_text(), re.S)
+    (shown,) = (block for block in blocks if containing in block)
+    return re.sub(r"^(\.\.\.|\$ .*)\n", "", shown, flags=re.M)
 
 
 def copy_image(lender: Computer, image: Image = SLOW_PYTHON) -> None:
