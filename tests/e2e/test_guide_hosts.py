@@ -28,8 +28,9 @@ HANDSHAKE_FAILED, EMPTY_RESPONSE, CONNECTION_RESET = 35, 52, 56
 
 
 def blocks(machine, s3):
-    """Return the page's blocks of commands, with what its reader fills in on this machine."""
-    text = (ROOT / "docs/operating/high-availability-setup.md").read_text()
+    """Return the setup's blocks of commands, with what its reader fills in on this machine."""
+    page = (ROOT / "docs/site/high-availability.md").read_text()
+    text = page.partition("## Set up three hosts")[2].partition("\n## ")[0]
     filled = {
         "ADDRESS=10.0.0.1": f"ADDRESS={machine.address}",
         "10.0.0": NETWORK,

@@ -114,8 +114,8 @@ def test_docs_describe_every_retention_rule() -> None:
 
 def read_deletion_table() -> list[list[str]]:
     """Return the rows of the manual's table of deletions: what, when, and the field of `Numbers`."""
-    page = (Path(settings.BASE_DIR) / "docs/operating/your-data.md").read_text()
-    lines = page.partition("## What is deleted when")[2].splitlines()
+    page = (Path(settings.BASE_DIR) / "docs/trust/who-can-read-what.md").read_text()
+    lines = page.partition("## What is deleted when")[2].partition("\n## ")[0].splitlines()
     rows = [[cell.strip() for cell in line.split("|")[1:-1]] for line in lines if line.startswith("| ")]
     return [[what, when, name.strip("`").removeprefix("DMS_").lower()] for what, when, name in rows[1:]]
 

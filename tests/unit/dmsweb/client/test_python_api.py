@@ -181,9 +181,7 @@ def test_types_and_manual_cover_the_public_names() -> None:
     assert parameters == {*RunOptions.__annotations__, "grid", "array", "max_parallel", "retries"}
     assert [getattr(dmsweb.client, name).__name__ for name in dmsweb.client.__all__] == dmsweb.client.__all__
     methods = {name for owner in (Client, Job, JobArray) for name in vars(owner) if not name.startswith("_")}
-    documented = set(
-        re.findall(r"`(\w+)", (ROOT / "docs/reference/python-api.md").read_text(encoding="utf-8"))
-    )
+    documented = set(re.findall(r"`(\w+)", (ROOT / "docs/jobs/python.md").read_text(encoding="utf-8")))
     assert {*parameters, *methods, *dmsweb.client.__all__} - documented == set()
 
 
