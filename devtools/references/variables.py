@@ -226,6 +226,12 @@ GROUPS: dict[str, list[Variable]] = {
             "DMS_DEPLOYMENT_DEADLINE_S",
             "The default time for which [a start](deadlines.md) may go without progress.",
         ),
+        V("DMS_DOCKER_PULL_TIMEOUT_S", "How long an image pull may go without progress."),
+        V("DMS_FILES_LOST_S", "How long fetching an upload, a dataset or a `url` may go without progress."),
+        V("DMS_PYTHON_INSTALL_IDLE_S", "How long installing a script's packages may go without progress."),
+        V("DMS_PYTHON_INSTALL_MAX_S", "How long installing a script's packages may take in all."),
+        V("DMS_ALLOCATION_START_TIMEOUT_S", "How long a sandbox's provisioning scripts may print nothing."),
+        V("DMS_TRANSFER_PATIENCE_S", "How long the copy of a volume may go without progress."),
         V(
             "DMS_IMAGE_BUILD_S",
             "The [timeout of an image build](builds.md#build-timeout).",

@@ -148,7 +148,7 @@ def test_ssh_and_sync_reach_a_workspace_on_the_lent_machine(laptop):
 
 
 def test_example_of_the_guide_passes_mypy_and_runs_in_jupyter(laptop):
-    guide = (ROOT / "docs/guide/laptop.md").read_text()
+    guide = (ROOT / "docs/start/install.md").read_text()
     example = textwrap.dedent(re.search(r"^    from dmsweb.client .*?(?=^\S)", guide, re.M | re.S)[0])
     example = example.replace(PYTORCH.official, IMAGE).replace('["python", "train.py"]', '["sh", "train.sh"]')
     (laptop.home / "example.py").write_text(example)
