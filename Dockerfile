@@ -1,4 +1,4 @@
-# The image of deploy/compose.yaml; docs/operating/install.md is its manual.
+# The image of deploy/compose.yaml; docs/site/server.md is its manual.
 # BASE is a Debian with Python 3.11 to 3.13 and its module venv; for libp2p also its headers.
 ARG BASE=python:3.11-slim-bookworm
 

@@ -3,7 +3,9 @@ site_name: dmsweb
 strict: true
 hooks: [deploy/manual.py]
 extra_css: [site.css]
-exclude_docs: "*.dot"
+exclude_docs: |
+  *.dot
+  /development/
 theme:
   name: readthedocs
   highlightjs: false  # it would be loaded from another host

@@ -1,4 +1,4 @@
-# A site in containers, whose workloads run on this machine's engine. docs/operating/install.md is the manual, and .env
+# A site in containers, whose workloads run on this machine's engine. docs/site/server.md is the manual, and .env
 # beside this file has the settings.
 
 x-site: &site

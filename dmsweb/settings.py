@@ -175,7 +175,7 @@ MFA_TOTP_ISSUER = _public.hostname or "dmsweb"
 # Browsers allow passkeys without TLS only on localhost.
 MFA_WEBAUTHN_ALLOW_INSECURE_ORIGIN = not HTTPS
 SOCIALACCOUNT_ADAPTER = "dmsweb.accounts.login.adapters.SocialAdapter"
-# An identity provider (OpenID Connect): docs/operating/users.md has the variables DMS_OIDC_*.
+# An identity provider (OpenID Connect): docs/site/people.md has the variables DMS_OIDC_*.
 _issuer = env_text("DMS_OIDC_ISSUER")
 OIDC_NAME = env_text("DMS_OIDC_NAME", "single sign-on") if _issuer else ""
 OIDC_GROUPS = parse_group_rules(env_text("DMS_OIDC_GROUPS"))

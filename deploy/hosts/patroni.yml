@@ -1,5 +1,5 @@
 # /etc/patroni/config.yml on each of three hosts.
-# docs/operating/high-availability-setup.md fills in the variables with envsubst.
+# docs/site/high-availability.md fills in the variables with envsubst.
 scope: dms
 name: "${ADDRESS}"
 restapi:

@@ -17,11 +17,11 @@ from dmsweb.cli.main import cli
 INTRODUCTION = """\
 # Command-line reference
 
-This page lists every command of `./dms` with its options. `./dms COMMAND -h` prints the same text with examples.
+This page lists every command of `dms` with its options. `dms COMMAND -h` prints the same text with examples.
 
-    ./dms deploy compose.yaml          # everyday commands stand alone
-    ./dms deployments rollback shop    # the others are grouped under a noun
-    ./dms machines                     # a noun alone runs its first command, here `list`
+    dms deploy compose.yaml          # everyday commands stand alone
+    dms deployments rollback shop    # the others are grouped under a noun
+    dms machines                     # a noun alone runs its first command, here `list`
 
 If the name of a command is unambiguous, as `rollback` is, the command also works without its noun. The following
 options work with every command, before or after its name:"""
@@ -30,7 +30,7 @@ ALIASES_ABOUT = "These aliases come from Docker. Each keeps its own options, whi
 
 def commands_page() -> str:
     """Return the page in Markdown."""
-    root = click.Context(cli, info_name="./dms")
+    root = click.Context(cli, info_name="dms")
     common = [record for parameter in cli.params if (record := parameter.get_help_record(root))]
     blocks, seen = [INTRODUCTION, _table("option", common)], dict[click.Command, str]()
     for title, contexts in group_commands_by_chapter(root).items():
@@ -39,13 +39,14 @@ def commands_page() -> str:
             blocks += _command(context, "###", seen)
     aliases = [(f"`{name}`", f"`{taught}`") for name, taught in ALIASES.items()]
     blocks += ["## Aliases", ALIASES_ABOUT, table(("alias", "see"), aliases)]
-    return page(*filter(None, blocks))
+    # In a checkout, the help names other commands with `./`.
+    return page(*filter(None, blocks)).replace("./dms ", "dms ")
 
 
 def _command(context: click.Context, heading: str, seen: dict[click.Command, str]) -> Iterator[str]:
     """Yield the blocks of a command, and those of the commands below it. A repeated command is explained once."""
     command, path = context.command, context.command_path
-    yield f"{heading} {path.removeprefix('./')}"
+    yield f"{heading} {path}"
     if seen.setdefault(command, path) != path:
         yield f"This command is the same as `{seen[command]}`."
         return

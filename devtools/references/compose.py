@@ -11,7 +11,7 @@ INTRODUCTION = """\
 # Compose file compatibility
 
 Use this page to check whether a field of your compose file works as it does with Docker Compose.
-[Compose files](compose.md) explains how a project is deployed.
+[Compose files](../services/compose-and-apps.md#what-differs-from-docker-compose) explains how a project is deployed.
 
 ```yaml
 services:
@@ -25,9 +25,9 @@ services:
 | support | meaning |
 |---|---|
 | same | The field works as in Docker Compose, apart from what its note says. |
-| needs allowance | The field works once the machine's owner [allows](../operating/machines.md) it. |
+| needs allowance | The field works once the machine's owner [allows](../site/machine-settings.md) it. |
 | differs | The field works differently, and its note says how. |
-| ignored | The field has no effect, and `./dms deploy` warns about it. |"""
+| ignored | The field has no effect, and `dms deploy` warns about it. |"""
 
 
 def compose_page() -> str:

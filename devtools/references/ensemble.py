@@ -14,7 +14,7 @@ INTRODUCTION = """\
 # Ensemble file reference
 
 This page lists every field of an ensemble, the YAML or JSON file that describes a deployment.
-[Ensembles](ensembles.md) explains how the fields work together, and editors can use the
+[Ensembles](../services/ensembles.md) explains how the fields work together, and editors can use the
 [JSON Schema](../ensemble.schema.json).
 
 Each heading is a path in the file, without the names that you choose. For example, `cores` in this file is described

@@ -12,10 +12,10 @@ INTRODUCTION = """\
 Environment variables configure a site. The site reads them when it starts, so restart it after a change. This example
 uses another port, and keeps logs for 60 days:
 
-    DMS_PORT=9000 DMS_LOG_KEPT_S=5184000 ./dms up
+    DMS_PORT=9000 DMS_LOG_KEPT_S=5184000 dms up
 
 For a site that is installed as a service, write the variables into `/etc/dms/environment`. For a site in containers,
-write them into `deploy/.env`. Some values can also be set in the browser: see [Settings](../operating/settings.md).
+write them into `deploy/.env`. Some values can also be set in the browser: see [Settings](../site/server.md#settings).
 
 A name that ends in `_S` takes seconds, and a name that ends in `_BYTES` takes bytes. To keep a password out of the
 environment, set `DATABASE_URL_FILE`, `REDIS_URL_FILE` or `DMS_SECRET_KEY_FILE` to a file that contains the value.

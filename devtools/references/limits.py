@@ -11,17 +11,17 @@ INTRODUCTION = """\
 # Default limits
 
 This page lists the maximum sizes, counts and rates that a site accepts. Use it when an error says that a limit is
-reached. [Limits](limits.md) explains how limits are shared. Those of parsers, threads and messages between sites are
-under [Internal limits](../development/internal-limits.md).
+reached. [Limits](../trust/limits.md) explains how limits are shared.
 
 To change a limit, start the site with the [environment variable](environment.md) from its row. A limit without a
 variable is fixed. This example allows each person 500 schedules:
 
-    DMS_SCHEDULES_MAX_COUNT=500 ./dms up"""
+    DMS_SCHEDULES_MAX_COUNT=500 dms up"""
 FILES = """\
 The file size limit applies to ensembles, compose files and `.env` files. An ensemble must also fit after its
 placeholders are resolved, or after it is translated from a compose project. A Dockerfile and each file of a template
-are always limited to 1 MiB. Mounted files do not count, because `./dms deploy` [uploads them separately](files.md)."""
+are always limited to 1 MiB. Mounted files do not count, because `dms deploy`
+[uploads them separately](../jobs/files-and-results.md)."""
 INTERNAL_INTRODUCTION = """\
 # Internal limits
 

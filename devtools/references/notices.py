@@ -11,11 +11,12 @@ INTRODUCTION = """\
 This page lists the events about which the site notifies you. Use the type names to choose what a channel receives. This
 example limits your mail to failures and crash loops:
 
-    ./dms activity notice set mail --kinds failed,restarting
+    dms activity notice set mail --kinds failed,restarting
 
 The site sends one notification for a lasting problem. The column "not repeated until" says what must happen before the
-same problem is reported again. [Notifications](notifications.md) explains how to set up channels, and
-[which events send nothing](notifications.md#events-without-a-notification)."""
+same problem is reported again. [Notifications](../site/monitoring.md#notifications) explains how to set up channels,
+and
+[which events send nothing](../site/monitoring.md#notifications)."""
 CERTIFICATES = """\
 To find expiring certificates, the site reads its own certificate, and connects to its HTTPS address to read the
 certificate of the reverse proxy. `DMS_CERTIFICATE_ANSWER_S=0` turns that connection off."""

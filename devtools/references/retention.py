@@ -25,7 +25,7 @@ INTRODUCTION = """\
 # Retention of tables
 
 Every table has a rule that keeps it from growing without limit.
-[What is deleted when](../operating/your-data.md#what-is-deleted-when) says what that means for users.
+[What is deleted when](../trust/who-can-read-what.md#what-is-deleted-when) says what that means for users.
 
 The worker deletes expired rows once an hour (`DMS_RETENTION_SWEEP_S`). An SQLite file reuses the freed space, but does
 not shrink. To shrink the file, stop the site and run SQLite's `VACUUM` on it."""

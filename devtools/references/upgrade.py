@@ -32,4 +32,5 @@ def _render_steps(release: str) -> str:
         for step in load_upgrade_steps()
         if step.release == release
     )
-    return table(("if you have", "do this", "detected by `doctor`"), rows)
+    # `doctor` shows the same texts, also in a checkout whose command is not on the PATH.
+    return table(("if you have", "do this", "detected by `doctor`"), rows).replace("./dms ", "dms ")

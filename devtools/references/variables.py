@@ -18,7 +18,7 @@ GROUPS: dict[str, list[Variable]] = {
     "The site": [
         V(
             "DMS_HOME",
-            "The [folder with all data](../operating/install.md#the-home) of the site.",
+            "The [folder with all data](../start/install.md#the-home) of the site.",
             "`~/.dms`",
         ),
         V("DMS_SITE_NAME", "The name of a new site.", "the host name"),
@@ -31,31 +31,30 @@ GROUPS: dict[str, list[Variable]] = {
         V("DMS_SECRET_KEY", "Django's secret key.", "`secrets/django`"),
         V(
             "DMS_WEB_PROCESSES",
-            "The number of [web processes](../operating/processes.md#more-processes) that `./dms up` "
-            "starts, up to 64.",
+            "The number of [web processes](../site/server.md#processes) that `dms up` starts, up to 64.",
         ),
-        V("DMS_WORKER_PROCESSES", "The number of workers that `./dms up` starts, up to 64."),
+        V("DMS_WORKER_PROCESSES", "The number of workers that `dms up` starts, up to 64."),
         V("DMS_READY_TIMEOUT_S", "Starting the site fails after this time without progress."),
         V(
             "DMS_DISK_RESERVE_BYTES",
-            "Jobs that use [free disk](ensembles.md#free-disk) leave this much free.",
+            "Jobs that use [free disk](../jobs/gpus-and-sizes.md#free-disk) leave this much free.",
         ),
         V("DMS_HOME_MIN_FREE_BYTES", "A node with less free disk space accepts no new work."),
         V(
             "DMS_STORAGE_ANSWER_S",
-            "The timeout for a request to the "
-            "[site's storage](../operating/high-availability.md#shared-storage).",
+            "The timeout for a request to the [site's storage](../site/high-availability.md#shared-storage).",
         ),
     ],
     "Address and TLS": [
         V(
             "DMS_PUBLIC_URL",
-            "The site's URL [behind a reverse proxy](../operating/install.md#reverse-proxy-and-https). An "
+            "The site's URL [behind a reverse proxy](../site/server.md#reverse-proxy). An "
             "`https://` URL turns on secure cookies, HSTS and redirects.",
         ),
         V(
             "DMS_APPS_DOMAIN",
-            "The domain under which [services get their host names](ports-and-domains.md#wildcard-domain-and-https).",
+            "The domain under which "
+            "[services get their host names](../services/addresses-and-ssh.md#wildcard-domain-and-https).",
         ),
         V("DMS_ALLOWED_HOSTS", "Additional host names of the site, separated by commas."),
         V(
@@ -65,7 +64,7 @@ GROUPS: dict[str, list[Variable]] = {
         ),
         V(
             "DMS_TLS",
-            "`self` serves HTTPS with the [site's own certificate](../operating/pooling.md#addresses-and-tls), "
+            "`self` serves HTTPS with the [site's own certificate](../site/server.md#address-and-tls), "
             "and `off` plain HTTP.",
             "as at the last `up`, else `self` if other machines reach the site directly",
         ),
@@ -83,7 +82,7 @@ GROUPS: dict[str, list[Variable]] = {
         ),
         V(
             "DMS_FAILOVER",
-            "`1` makes [leases](../operating/high-availability.md#failover-times) long enough for a failover of "
+            "`1` makes [leases](../site/high-availability.md#failover-times) long enough for a failover of "
             "the database.",
             "`1` under `up` and `worker` with several hosts, or several servers in `DATABASE_URL`",
         ),
@@ -103,7 +102,7 @@ GROUPS: dict[str, list[Variable]] = {
     "Backups": [
         V(
             "DMS_BACKUP_PROOF_S",
-            "The interval between [restore tests](../operating/backup.md#restore-tests).",
+            "The interval between [restore tests](../site/backup-and-upgrade.md#restore-tests).",
         ),
         V("DMS_BACKUP_PROOF_BYTES", "The total size of the volumes that one restore test restores."),
         V("DMS_BACKUP_RECENT_S", "Backups younger than this are kept, regardless of the retention rules."),
@@ -114,7 +113,7 @@ GROUPS: dict[str, list[Variable]] = {
         V(
             "DMS_RECOVERY_AGAIN_S",
             "The delay before the first retry of a failed "
-            "[recovery from backups](volume-backups.md#failover-when-a-machine-is-lost).",
+            "[recovery from backups](../site/backup-and-upgrade.md#failover-when-a-machine-is-lost).",
         ),
         V("DMS_BACKUP_STEP_S", "The timeout for backing up or restoring one volume."),
     ],
@@ -130,7 +129,7 @@ GROUPS: dict[str, list[Variable]] = {
         V(
             "DMS_OIDC_ISSUER",
             "The issuer URL of an OpenID Connect provider for "
-            "[single sign-on](../operating/users.md#single-sign-on-openid-connect).",
+            "[single sign-on](../site/people.md#single-sign-on).",
         ),
         V("DMS_OIDC_CLIENT_ID", "The site's client ID at the provider."),
         V("DMS_OIDC_CLIENT_SECRET", "The site's client secret."),
@@ -142,7 +141,7 @@ GROUPS: dict[str, list[Variable]] = {
         ),
         V(
             "DMS_OIDC_GROUPS",
-            "The [mapping of the provider's groups](../operating/users.md#map-groups-to-roles-and-teams) to "
+            "The [mapping of the provider's groups](../site/people.md#map-groups-to-roles-and-teams) to "
             "roles and teams.",
         ),
         V("DMS_OIDC_CLOCK_LEEWAY_S", "How much the clocks of the site and the provider may differ."),
@@ -158,7 +157,7 @@ GROUPS: dict[str, list[Variable]] = {
     "Workloads": [
         V(
             "DOCKER_HOST",
-            "The address of the [container engine](../operating/container-engines.md).",
+            "The address of the [container engine](../site/machine-settings.md#container-engines).",
             "`/var/run/docker.sock`",
         ),
         V(
@@ -169,33 +168,35 @@ GROUPS: dict[str, list[Variable]] = {
         V(
             "DMS_GUEST_REGISTRIES",
             "The "
-            "[registries in your private network](../operating/container-engines.md#images-and-registries) "
+            "[registries in your private network](../site/machine-settings.md#images-and-registries) "
             "from which workloads of other sites may pull.",
         ),
         V(
             "DMS_FIREWALL",
-            "`off` disables the node's [firewall](../operating/firewall.md). Workloads of other sites "
+            "`off` disables the node's [firewall](../site/machine-settings.md#the-firewall). Workloads of other sites "
             "then reach everything that the machine reaches.",
             "on",
         ),
         V(
             "DMS_DOWNLOAD_HOSTS",
-            "The private hosts that [downloads](files.md#mount-a-file-from-a-url) and webhooks may reach, separated "
+            "The private hosts that [downloads](../jobs/files-and-results.md#files-in-an-ensemble) and "
+            "webhooks may reach, separated "
             "by commas.",
         ),
         V(
             "DMS_HOOK_CALLS_BURST",
-            "The number of calls that one [deploy hook](deploy-hooks.md) accepts in a burst.",
+            "The number of calls that one "
+            "[deploy hook](../services/updates-and-scaling.md#deploy-on-each-push) accepts in a burst.",
         ),
         V(
             "DMS_PRIVATE_SUBNETS",
-            "The address range for the [networks](networking.md#subnets) of deployments.",
+            "The address range for the [networks](../services/addresses-and-ssh.md#subnets) of deployments.",
             "`10.216.0.0/13`",
         ),
         V(
             "DMS_DOCKER_SUBNETS",
             "The address range for "
-            "[subnets that other sites choose](networking.md#which-subnets-a-node-accepts).",
+            "[subnets that other sites choose](../services/addresses-and-ssh.md#subnets).",
             "`10.213.0.0/16`",
         ),
         V(
@@ -206,7 +207,7 @@ GROUPS: dict[str, list[Variable]] = {
         V("DMS_PORT_RANGE_TO", "The highest public port, unless a preference sets it."),
         V(
             "DMS_PORTS_BIND",
-            "The address on which [public ports](../operating/machines.md#ports) listen.",
+            "The address on which [public ports](../site/machine-settings.md#ports) listen.",
             "all",
         ),
         V(
@@ -216,7 +217,7 @@ GROUPS: dict[str, list[Variable]] = {
         ),
         V(
             "DMS_GEOIP_MMDB",
-            "A GeoIP database from which the node determines its [location](../operating/machines.md#location). "
+            "A GeoIP database from which the node determines its [location](../site/machine-settings.md#the-offer). "
             "Three libp2p peers in different networks must agree on its address. "
             "Behind a VPN, the result is wrong.",
         ),
@@ -224,7 +225,8 @@ GROUPS: dict[str, list[Variable]] = {
         V("DMS_CONTAINER_PIDS_MAX", "The maximum number of processes and threads in a container."),
         V(
             "DMS_DEPLOYMENT_DEADLINE_S",
-            "The default time for which [a start](deadlines.md) may go without progress.",
+            "The default time for which [a start](../trust/troubleshooting.md#start-deadlines) may go "
+            "without progress.",
         ),
         V("DMS_DOCKER_PULL_TIMEOUT_S", "How long an image pull may go without progress."),
         V("DMS_FILES_LOST_S", "How long fetching an upload, a dataset or a `url` may go without progress."),
@@ -234,20 +236,24 @@ GROUPS: dict[str, list[Variable]] = {
         V("DMS_TRANSFER_PATIENCE_S", "How long the copy of a volume may go without progress."),
         V(
             "DMS_IMAGE_BUILD_S",
-            "The [timeout of an image build](builds.md#build-timeout).",
+            "The [timeout of an image build](../services/compose-and-apps.md#build-an-image).",
         ),
-        V("DMS_QUEUE_WAIT_S", "How long a deployment may wait in the [queue](queue.md) by default."),
+        V(
+            "DMS_QUEUE_WAIT_S",
+            "How long a deployment may wait in the [queue](../jobs/gpus-and-sizes.md#the-queue) by default.",
+        ),
         V(
             "DMS_QUEUE_PATIENCE_S",
             "Once a deployment has been queued this long, only work that ends within this time may overtake it.",
         ),
         V(
             "DMS_GPU_IDLE_S",
-            "A person who holds an [idle GPU](gpus.md#idle-gpus) is notified after this time.",
+            "A person who holds an [idle GPU](../jobs/gpus-and-sizes.md#idle-gpus) is notified after this time.",
         ),
         V(
             "DMS_GPU_DESKTOP_BYTES",
-            "A GPU [counts as free](gpus.md#states) while other programs use at most this much of its memory.",
+            "A GPU [counts as free](../jobs/gpus-and-sizes.md#offer-gpus) while other programs use at most "
+            "this much of its memory.",
         ),
         V(
             "DMS_GPU_OWNER_PERCENT",
@@ -255,11 +261,13 @@ GROUPS: dict[str, list[Variable]] = {
         ),
         V(
             "DMS_SLEEP_CPU_PERCENT",
-            "A container that uses this percentage of a core does not [scale to zero](autoscaling.md).",
+            "A container that uses this percentage of a core does not "
+            "[scale to zero](../services/updates-and-scaling.md#scale-to-zero).",
         ),
         V(
             "DMS_VISIT_WAKE_S",
-            "How long a request waits for a sleeping service to [wake](autoscaling.md#waking-and-cold-starts).",
+            "How long a request waits for a sleeping service to "
+            "[wake](../services/updates-and-scaling.md#scale-to-zero).",
         ),
         V(
             "DMS_VISIT_HELD_MAX",
@@ -267,40 +275,55 @@ GROUPS: dict[str, list[Variable]] = {
         ),
         V(
             "DMS_BACKUP_PAUSE_S",
-            "The maximum time for which a backup may [pause a service](volume-backups.md#database-backups).",
+            "The maximum time for which a backup may "
+            "[pause a service](../site/backup-and-upgrade.md#database-backups).",
         ),
-        V("DMS_EXEC_IDLE_S", "An idle [terminal](ssh.md) ends after this time."),
+        V(
+            "DMS_EXEC_IDLE_S",
+            "An idle [terminal](../services/addresses-and-ssh.md#run-commands-in-a-container) ends after this time.",
+        ),
         V(
             "DMS_JOB_SHELL_LEFT_S",
-            "The [shell of an ended job](jobs.md#open-a-shell-after-a-crash) lasts this long after its last terminal.",
+            "The [shell of an ended job](../jobs/interruptions.md#open-a-shell-after-a-crash) lasts this "
+            "long after its last terminal.",
         ),
         V("DMS_JOB_SHELL_IDLE_S", "With an open terminal, it ends after this time without input."),
         V("DMS_JOB_SHELL_MAX_S", "It never runs longer than this."),
     ],
     "Limits": [
-        V("DMS_FILES_MAX_BYTES", "The size of one [uploaded](files.md#upload-a-folder) file or folder."),
+        V(
+            "DMS_FILES_MAX_BYTES",
+            "The size of one [uploaded](../jobs/files-and-results.md#what-travels) file or folder.",
+        ),
         V("DMS_FILES_OF_OWNER_MAX_BYTES", "The total size of one owner's uploads on a node."),
-        V("DMS_RESULTS_MAX_BYTES", "The size of the [results](files.md#download-results) of one allocation."),
+        V(
+            "DMS_RESULTS_MAX_BYTES",
+            "The size of the [results](../jobs/files-and-results.md#download-results) of one allocation.",
+        ),
         V(
             "DMS_RESULTS_COPY_S",
-            "The time between two [copies](files.md#copies-of-a-running-jobs-results) of results.",
+            "The time between two [copies](../jobs/files-and-results.md#copies-of-a-running-jobs-results) of results.",
         ),
         V(
             "DMS_RESULTS_KEPT_MAX_BYTES",
-            "The total size of a site's [stored results](files.md#how-long-results-stay).",
+            "The total size of a site's [stored results](../jobs/files-and-results.md#how-long-results-stay).",
         ),
-        V("DMS_LOG_MAX_BYTES", "The size of the [log](logs.md#log-retention-and-size) of one attempt."),
+        V("DMS_LOG_MAX_BYTES", "The size of the [log](../site/monitoring.md#logs) of one attempt."),
         V("DMS_LOG_KEPT_MAX_BYTES", "The total size of the stored logs on a node."),
         V("DMS_IMAGES_MAX_BYTES", "The total size of the container images in use on a node."),
         V("DMS_VM_IMAGES_MAX_BYTES", "The total size of the disk images of virtual machines."),
         V(
             "DMS_EXEC_SESSIONS_MAX",
-            "The number of open terminals. All people [share this limit](limits.md#limits-shared-between-users).",
+            "The number of open terminals. All people "
+            "[share this limit](../trust/limits.md#limits-shared-between-users).",
         ),
         V("DMS_OPEN_CONNECTIONS_MAX", "The number of open connections to services."),
         V("DMS_LOG_FOLLOWERS_MAX", "The number of logs that can be followed at the same time."),
         V("DMS_QUEUE_MAX", "The length of the queue."),
-        V("DMS_ARRAY_TASKS_MAX", "The number of tasks in one [job array](job-arrays.md)."),
+        V(
+            "DMS_ARRAY_TASKS_MAX",
+            "The number of tasks in one [job array](../jobs/sweeps-and-comparisons.md#job-arrays).",
+        ),
         V("DMS_ARRAY_TASKS_KEPT_MAX", "The number of tasks in all job arrays of one person."),
         V("DMS_ARRAYS_RUNNING_MAX", "The number of running job arrays per person."),
         V("DMS_SCHEDULES_MAX_COUNT", "The number of schedules per person."),
@@ -309,13 +332,13 @@ GROUPS: dict[str, list[Variable]] = {
     "Notifications": [
         V(
             "DMS_APPRISE_SCHEMES",
-            "The [Apprise URL schemes](notifications.md#apprise) that people other than administrators may use.",
+            "The [Apprise URL schemes](../site/monitoring.md#apprise) that people other than administrators may use.",
             "none",
         ),
         V("DMS_NOTICE_TIMEOUT_S", "The timeout for the receiver's response."),
         V(
             "DMS_NOTICE_RETRY_S",
-            "The delay before the first [retry of a delivery](notifications.md#delivery).",
+            "The delay before the first [retry of a delivery](../site/monitoring.md#notifications).",
         ),
         V("DMS_NOTICE_RETRY_MAX_S", "The maximum delay between retries."),
         V("DMS_NOTICE_PATIENCE_S", "The site stops retrying a delivery after this time."),
@@ -328,27 +351,33 @@ GROUPS: dict[str, list[Variable]] = {
     "Data retention": [
         V(
             "DMS_DEPLOYMENT_KEPT_S",
-            "How long [ended deployments](../operating/your-data.md#what-is-deleted-when) are kept. "
+            "How long [ended deployments](../trust/who-can-read-what.md#what-is-deleted-when) are kept. "
             "`0` keeps them until somebody deletes them.",
         ),
         V("DMS_LOG_KEPT_S", "How long the logs and the downloaded results of ended deployments are kept."),
-        V("DMS_SCHEDULE_RUNS_KEPT", "How many runs of a [schedule](schedules.md#runs) are kept."),
+        V(
+            "DMS_SCHEDULE_RUNS_KEPT",
+            "How many runs of a [schedule](../jobs/schedules-and-chains.md#runs) are kept.",
+        ),
         V("DMS_FILES_KEPT_S", "How long unused uploads are kept."),
-        V("DMS_JOB_CACHE_KEPT_S", "How long an unused [cache of jobs](job-cache.md) is kept."),
+        V(
+            "DMS_JOB_CACHE_KEPT_S",
+            "How long an unused [cache of jobs](../start/run-your-project.md#the-cache) is kept.",
+        ),
         V("DMS_IMAGE_KEPT_S", "How long unused container images are kept."),
         V("DMS_USAGE_KEPT_S", "How long hourly usage records are kept."),
         V("DMS_CHARGES_KEPT_S", "How long cost records are kept."),
         V("DMS_EVENT_RETENTION_S", "How long the timelines of nodes are kept."),
         V(
             "DMS_AUDIT_KEPT_S",
-            "How long entries of the [audit log](../operating/monitoring.md#audit-log) are kept.",
+            "How long entries of the [audit log](../site/monitoring.md#audit-log) are kept.",
         ),
     ],
     "Other machines and sites": [
         V(
             "DMS_ADVERTISE",
             "The "
-            "[addresses at which other sites reach this site](../operating/pooling.md#addresses-and-tls), "
+            "[addresses at which other sites reach this site](../site/pools-and-costs.md#https-between-sites), "
             "or `none` for libp2p only. On a worker node, it is the address of that machine.",
             "the public address, otherwise where the site listens",
         ),
@@ -359,12 +388,13 @@ GROUPS: dict[str, list[Variable]] = {
         V("DMS_NODE_LOST_AFTER_S", "A node of this site counts as lost after this time without a heartbeat."),
         V(
             "DMS_JOB_ORPHANED_S",
-            "Workloads of another site are paused when that site has been [offline](offline-machines.md) "
+            "Workloads of another site are paused when that site has been "
+            "[offline](../jobs/interruptions.md#your-site-is-offline) "
             "this long.",
         ),
         V(
             "DMS_JOB_LEASE_S",
-            "The [lease](remote-deployments.md#leases) of a workload that may be redeployed. The workload "
+            "The [lease](../jobs/interruptions.md#leases) of a workload that may be redeployed. The workload "
             "ends when it is cut off from its site this long.",
         ),
         V(
@@ -374,14 +404,15 @@ GROUPS: dict[str, list[Variable]] = {
         ),
         V(
             "DMS_DEADLINES",
-            "`original` uses "
-            "[the deadlines of NuNet DMS](../development/engine.md#after-a-restart-of-the-orchestrator).",
+            "`original` uses the deadlines of NuNet DMS after a restart of the site: a start gets 60 s to "
+            "recover, and running work on silent sites counts as failed after 300 s.",
         ),
     ],
     "Connections between homes": [
         V(
             "DMS_RELAY_URLS",
-            "The [relays](connections.md#use-your-own-relay) that replace the public ones, separated by commas.",
+            "The [relays](../site/pools-and-costs.md#avoid-the-public-relays) that replace the public ones, "
+            "separated by commas.",
             "the field in Settings",
         ),
         V(
@@ -390,14 +421,15 @@ GROUPS: dict[str, list[Variable]] = {
         ),
         V(
             "DMS_IROH_ANNOUNCE",
-            "Outside addresses that a router [forwards](connections.md#forward-a-port-by-hand) to the endpoint.",
+            "Outside addresses that a router [forwards](../site/pools-and-costs.md#avoid-the-public-relays) "
+            "to the endpoint.",
             "what the relay and the router report",
         ),
     ],
     "libp2p": [
         V(
             "DMS_P2P",
-            "`on` starts the [libp2p host](networking.md#libp2p-between-sites) with the site. "
+            "`on` starts the [libp2p host](../site/pools-and-costs.md#libp2p) with the site. "
             "`off` never starts it. Setting one of the three variables with addresses also starts it.",
             "when needed",
         ),
@@ -432,8 +464,12 @@ GROUPS: dict[str, list[Variable]] = {
         ),
     ],
     "Logging": [
-        V("DMS_LOG_LEVEL", "The initial [log level](../operating/monitoring.md).", "`INFO`"),
-        V("DMS_LOG_FORMAT", "The log format: `text` or `json`.", "`json` under `./dms up`, otherwise `text`"),
+        V(
+            "DMS_LOG_LEVEL",
+            "The initial [log level](../site/monitoring.md#the-sites-logs-and-traces).",
+            "`INFO`",
+        ),
+        V("DMS_LOG_FORMAT", "The log format: `text` or `json`.", "`json` under `dms up`, otherwise `text`"),
         V("DMS_ACCESS_LOG", "Set it to any value to log every request.", "off"),
     ],
     "The command line": [
@@ -445,12 +481,12 @@ GROUPS: dict[str, list[Variable]] = {
         ),
         V(
             "DMS_IMPORT_PASSPHRASE",
-            "The passphrase of the file for `./dms people key import`.",
+            "The passphrase of the file for `dms people key import`.",
             "the command asks",
         ),
         V(
             "DMS_LEDGER_CLI",
-            "The program that talks to a [hardware wallet](../operating/capabilities.md#hardware-wallets).",
+            "The program that talks to a [hardware wallet](../site/people.md#hardware-wallets).",
             "`ledger-cli`",
         ),
     ],

@@ -1,4 +1,4 @@
-"""The Python API of a site; docs/reference/python-api.md is its manual.
+"""The Python API of a site; docs/jobs/python.md is its manual.
 
     from dmsweb.client import Client
 

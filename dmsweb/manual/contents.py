@@ -10,6 +10,8 @@ from pathlib import Path
 from capabilities.rules.product import CHANGELOG, ROOT
 
 DOCS = ROOT / "docs"
+# Contributors read these pages in the repository. They are no part of the manual.
+DEVELOPMENT = DOCS / "development"
 CONTENTS = "contents"
 CHANGELOG_PAGE = "changelog"
 COMMENT_LINE = re.compile(r"^<!--.*-->\n", re.MULTILINE)
@@ -64,7 +66,8 @@ def find_chapter(name: str) -> Chapter | None:
 @cache
 def map_page_sources() -> dict[str, Path]:
     """Return the Markdown of each page by its name. Addresses are looked up here, and never joined to a path."""
-    pages = {path.relative_to(DOCS).with_suffix("").as_posix(): path for path in sorted(DOCS.rglob("*.md"))}
+    paths = sorted(path for path in DOCS.rglob("*.md") if not path.is_relative_to(DEVELOPMENT))
+    pages = {path.relative_to(DOCS).with_suffix("").as_posix(): path for path in paths}
     return pages | {CHANGELOG_PAGE: CHANGELOG}
 
 

@@ -84,7 +84,7 @@ def invite_worker_node(
             status=409,
             hint="start it with "
             + " and ".join(hint for _, hint in shared_services["faults"])
-            + " (docs/operating/worker-nodes.md)",
+            + " (docs/site/several-machines.md)",
         )
     if name and Node.known.filter(name=name).exists():
         raise Refusal(

@@ -1,4 +1,4 @@
-"""Makes the pictures of the guide, from real sites on this machine.
+"""Makes the pictures of the manual, from real sites on this machine.
 
 .venv/bin/python -m tests.e2e.pictures [FOLDER]
 
@@ -129,7 +129,6 @@ def work_on_it(browser: Browser, lab: Site, link: str, folder: Path) -> None:
         page.goto(link)
         page.get_by_label("Name").fill("kim")
         page.get_by_label("Password").fill(PASSWORD)
-        keep(kim, folder, "invited")
         page.get_by_role("button", name="Create my account").click()
         page.wait_for_selector(".avatar-button")
         kim.open("/deployments/new/")
@@ -148,7 +147,7 @@ def work_on_it(browser: Browser, lab: Site, link: str, folder: Path) -> None:
 
 
 def join_with_a_machine(browser: Browser, admin: Visitor, own: Site, folder: Path) -> None:
-    """Join the lab from a site of one's own, and run something there."""
+    """Join the lab from a site of one's own."""
     page = admin.open("/peers/")
     unfold_form(page, "Invite a site")
     page.get_by_label("Name of the other site").fill("kims-desk")
@@ -167,12 +166,6 @@ def join_with_a_machine(browser: Browser, admin: Visitor, own: Site, folder: Pat
         join.click()
         expect(page.get_by_role("link", name="Deploy here, on physics-lab")).to_be_visible()
         keep(kim, folder, "pool")
-        ensemble = str(ROOT / "examples" / "hello.yaml")
-        done = own.json("deploy", "-f", ensemble, "--wait", check=False)
-        kim.open(f"/deployments/{done['id']}/")
-        expect(page.locator("#deployment-head")).to_contain_text("Finished")
-        expect(page.locator("#log-text")).to_contain_text("hello", ignore_case=True)
-        keep(kim, folder, "joined")
 
 
 if __name__ == "__main__":

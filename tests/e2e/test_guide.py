@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shlex
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -25,7 +24,9 @@ from tests.support.require import ROOT, require
 from tests.support.site import Site, running_site
 
 IS_RECORDING = os.environ.get("RECORD_GUIDE") == "1"
-TROUBLESHOOTING = (ROOT / "docs/guide/troubleshooting.md").read_text(encoding="utf-8")
+# The page Install links the command into a folder of the PATH.
+BIN = ".local/bin"
+TROUBLESHOOTING = (ROOT / "docs/trust/troubleshooting.md").read_text(encoding="utf-8")
 WORKING = {"image": "dms.local/base:1", "command": "sleep 600", "init": True}
 # Each message that the page quotes, with a service that causes it.
 BROKEN: dict[str, dict[str, object]] = {
@@ -68,10 +69,12 @@ def group_pages() -> list[list[Path]]:
 
 def run_command(site: Site, folder: Path, line: str) -> str:
     """Run a line in a shell, and return both of its output streams as a page would show them."""
+    environment = {**os.environ, **site.environment, "DMS_HOME": str(site.home)}
+    environment["PATH"] = f"{folder / BIN}{os.pathsep}{environment['PATH']}"
     process = subprocess.run(
         ["bash", "-o", "pipefail", "-c", line],
         cwd=folder,
-        env={**os.environ, **site.environment, "DMS_HOME": str(site.home)},
+        env=environment,
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
@@ -83,7 +86,7 @@ def run_command(site: Site, folder: Path, line: str) -> str:
     replacements = {
         str(site.home): "~/.dms",
         str(folder): "~/dmsweb",
-        str(ROOT / "dms"): "./dms",
+        str(ROOT / "dms"): "dms",
         f":{site.document['port']}": ":8765",
     }
     return clean_output(process.stdout, replacements)
@@ -91,9 +94,8 @@ def run_command(site: Site, folder: Path, line: str) -> str:
 
 @pytest.mark.parametrize("pages", group_pages(), ids=lambda pages: pages[0].stem)
 def test_the_commands_of_the_guide_work_in_their_order(site: Site, tmp_path: Path, pages: list[Path]) -> None:
-    launcher = tmp_path / "dms"
-    launcher.write_text(f'#!/bin/sh\nexec {shlex.quote(str(ROOT / "dms"))} "$@"\n')
-    launcher.chmod(0o755)
+    (tmp_path / BIN).mkdir(parents=True)
+    (tmp_path / BIN / "dms").symlink_to(ROOT / "dms")
     mismatches = []
     for page in pages:
         outputs = []
@@ -105,9 +107,9 @@ def test_the_commands_of_the_guide_work_in_their_order(site: Site, tmp_path: Pat
             output = run_command(site, tmp_path, step.line)
             if step.line.endswith("starts.txt"):
                 assert len(output.splitlines()) == 2, "the volume has not outlived its deployment"
-            if step.line == "./dms logs client":
+            if step.line == "dms logs client":
                 assert "the key is ***" in output
-            if step.line == "./dms deploy -f demo.yaml --wait":
+            if step.line == "dms deploy -f demo.yaml --wait":
                 assert "open web in a browser" in output
             if step.shown_output is not None:
                 outputs.append(output)

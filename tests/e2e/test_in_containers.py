@@ -158,7 +158,7 @@ def test_the_superuser_logs_in_to_styled_pages(stack: Stack) -> None:
         for path in ("/", "/admin/"):
             files = re.findall(r'(?:href|src)="(/static/[^"#]+)', browser.get(path).text)
             assert {browser.get(file).status_code for file in set(files)} == {200}
-        assert "/help/operating/capabilities/" in browser.get("/help/", params={"words": "chain"}).text
+        assert "/help/site/people/" in browser.get("/help/", params={"words": "chain"}).text
         assert browser.get("/help/file/pictures/chain.svg").status_code == 200
 
 

@@ -1,4 +1,4 @@
-"""Reads the examples of the guide, and records and checks the output that its pages show.
+"""Reads the examples of the guide, the manual's written pages, and records and checks the output that they show.
 
 A fenced `sh` block holds commands. A `text` block directly after it shows the output of the last of them. Any other
 fenced block is a file, and begins with a comment that has its path. Indented commands need something that a test
@@ -16,8 +16,10 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from dmsweb.manual.contents import load_chapters, map_page_sources
+from dmsweb.manual.contents import CHANGELOG_PAGE, load_chapters, map_page_sources
 
+# The examples of the REST API and of high availability have their own tests.
+OUTSIDE_GUIDE = ("reference/", "site/high-availability", CHANGELOG_PAGE)
 FENCED = re.compile(r"^```(\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 EXAMPLE = re.compile(FENCED.pattern + r"(?:\n\n```text\n(?P<output>.*?)^```$)?", FENCED.flags)
 INVITATION_SECRET = re.compile(r"(?<=/invited/)[\w-]+")
@@ -50,9 +52,9 @@ class Command:
 
 
 def list_guide_pages() -> list[Path]:
-    """Return the pages of the guide in the order of the contents."""
+    """Return the pages whose examples run on a lone site, in the order of the contents."""
     names = (entry.name for chapter in load_chapters() for entry in chapter.entries)
-    return [map_page_sources()[name] for name in names if name.startswith("guide/")]
+    return [map_page_sources()[name] for name in names if not name.startswith(OUTSIDE_GUIDE)]
 
 
 def parse_steps(page: Path) -> Iterator[SavedFile | Command]:

@@ -8,7 +8,8 @@ from dmsweb.cli.help.table import spell_command
 
 # Without `./`, "dms" is a command only where a command line begins.
 _COMMAND = re.compile(
-    r"(?:\./|`|\$\(|sudo |bin/|^ {4}|^)dms(?: +--json| +--(?:home|url|token)[ =]\S+)* +([a-z][a-z-]*)(?![\w-])",
+    r"(?:\./|`|\$[( ]|[|&] |[A-Z]=\S+ |sudo |until |bin/|^ {4}|^)"
+    r"dms(?: +--json| +--(?:home|url|token)[ =]\S+)* +([a-z][a-z-]*)(?![\w-])",
     re.MULTILINE,
 )
 

@@ -13,10 +13,12 @@ import click
 import pytest
 
 from capabilities.config.numbers import Numbers
+from devtools.references import references
 from devtools.references.variables import GROUPS
 from dmsweb.cli.common.command_line import PassthroughCommand
 from dmsweb.cli.help.table import ALIASES
 from dmsweb.cli.main import cli
+from dmsweb.manual.contents import DEVELOPMENT, load_chapters, map_page_sources
 from tests.support.apps.science import PYTORCH
 from tests.support.guide import list_guide_pages, parse_steps
 from tests.support.require import ROOT
@@ -29,7 +31,11 @@ HEADING = re.compile(r"^#{1,6} +(.+?) *#*$", re.MULTILINE)
 BLOCK = re.compile(r"^```.*?^```$", re.MULTILINE | re.DOTALL)
 INDENTED = re.compile(r"^ {4}.*$", re.MULTILINE)
 # Up to the end of the line, a comment, or whatever a shell or Markdown ends a command with.
-COMMAND = re.compile(r"\./dms((?: +[^\s`|;)#]+)*)")
+COMMAND = re.compile(r"(?<![^\s`(])(?:\./)?dms(?= +[a-z-])((?: +[^\s`|;)#]+)+)")
+# A path in the repository that a message or a comment names.
+PAGE_PATH = re.compile(r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?")
+PAGE_TITLE = re.compile(r'see "([^"]+)" in the manual')
+WRITTEN_PAGES_MAX, WRITTEN_WORDS_MAX = 32, 45_000
 WORD = re.compile(r"^[a-z][a-z0-9-]*$")
 OPTION = re.compile(r"^--?[a-zA-Z][a-z-]*")
 
@@ -76,17 +82,17 @@ def test_documented_commands_and_options_exist(page: Path) -> None:
                 command, PassthroughCommand
             ):  # the options of the command that it runs are not its own
                 own = command.split(context, line.split()[at:])
-                assert not own.unknown, f"./dms{line}: {command.name} lacks one of {own.options}"
+                assert not own.unknown, f"dms{line}: {command.name} lacks one of {own.options}"
                 break
             if any(one.type is click.UNPROCESSED for one in command.params) and command.name == "deploy":
                 break  # the fields of a template are its options
             if isinstance(command, click.Group) and WORD.match(word):
                 found = command.get_command(context, word)
-                assert found, f"./dms{line}: {command.name} has no command {word}"
+                assert found, f"dms{line}: {command.name} has no command {word}"
                 command = found
             elif (option := OPTION.match(word)) and command.name not in {"test", "bench"}:
                 known = {name for one in command.params for name in (*one.opts, *one.secondary_opts)}
-                assert option[0] in known | {"--help"}, f"./dms{line}: {command.name} has no {option[0]}"
+                assert option[0] in known | {"--help"}, f"dms{line}: {command.name} has no {option[0]}"
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
@@ -105,8 +111,49 @@ def test_examples_use_the_image_of_the_pytorch_template() -> None:
         assert set(images) <= {PYTORCH.official}, path
 
 
-def test_glossary_has_twenty_one_entries() -> None:
-    assert (ROOT / "docs/guide/glossary.md").read_text(encoding="utf-8").count("\n| ") == 1 + 21
+def test_written_manual_stays_short_enough_to_finish() -> None:
+    generated = {ROOT / name for name in references()}
+    written = [path for path in map_page_sources().values() if path not in generated]
+    assert len(written) <= WRITTEN_PAGES_MAX
+    assert sum(len(path.read_text(encoding="utf-8").split()) for path in written) <= WRITTEN_WORDS_MAX
+
+
+def test_manual_does_not_link_to_the_pages_for_contributors() -> None:
+    for page in (ROOT / "README.md", *map_page_sources().values()):
+        targets = [(page.parent / link).resolve() for link in LINK.findall(page.read_text(encoding="utf-8"))]
+        assert [target for target in targets if target.is_relative_to(DEVELOPMENT)] == [], page.name
+
+
+def test_contributing_lists_every_page_for_contributors() -> None:
+    links = LINK.findall((ROOT / "CONTRIBUTING.md").read_text(encoding="utf-8"))
+    assert set(DEVELOPMENT.glob("*.md")) <= {ROOT / link for link in links}
+
+
+def test_pages_named_in_messages_and_comments_exist() -> None:
+    folders = (*ROOMS, "deploy", "templates", "examples")
+    suffixes = {".py", ".toml", ".html", ".yaml", ".yml", ".env"}
+    files = [path for folder in folders for path in (ROOT / folder).rglob("*") if path.suffix in suffixes]
+    text = "\n".join(path.read_text(encoding="utf-8") for path in (ROOT / "Dockerfile", *files))
+    named = set(PAGE_PATH.findall(text))
+    assert len(named) > 50
+    for path, anchor in named:
+        assert (ROOT / path).exists(), path
+        assert not anchor or anchor in anchors(ROOT / path), f"{path}#{anchor}"
+    titles = {entry.title for chapter in load_chapters() for entry in chapter.entries}
+    assert set(PAGE_TITLE.findall(text)) <= titles
+
+
+@pytest.mark.parametrize(
+    ("text", "lines"),
+    [
+        ("    dms ps --all    # a comment", [" ps --all"]),
+        ("Run `./dms up`, or `DMS_PORT=1 dms up -d`.", [" up", " up -d"]),
+        ("tar c . | dms exec shop", [" exec shop"]),
+        ("restore /mnt/dms --force; the user `dms` joins", []),
+    ],
+)
+def test_commands_are_found_with_and_without_their_folder(text: str, lines: list[str]) -> None:
+    assert COMMAND.findall(text) == lines
 
 
 def test_guide_has_examples_and_uses_no_command_aliases() -> None:

@@ -47,8 +47,12 @@ def test_each_page_has_the_same_text_as_in_help(built: Path) -> None:
 def test_search_index_includes_sections(built: Path) -> None:
     index = json.loads((built / "search" / "search_index.json").read_text("utf-8"))
     assert {one["location"]: one["title"] for one in index["docs"]}[
-        "reference/queue/#fair-share-and-priority"
+        "jobs/gpus-and-sizes/#fair-share-and-priority"
     ] == "Fair share and priority"
+
+
+def test_the_site_leaves_out_the_pages_for_contributors(built: Path) -> None:
+    assert not (built / "development").exists()
 
 
 def test_the_site_loads_nothing_from_another_host(built: Path) -> None:

@@ -10,7 +10,7 @@ leader is away. So each of its allocations has a deadline here.
 
 The home stores the time of the last heartbeat, on a clock that runs since the machine's start. A worker that restarts
 while the site is unreachable therefore knows it, too. If all processes of the node are dead, nothing ends its
-executions: see docs/reference/limits.md.
+executions: see docs/trust/limits.md.
 """
 
 from __future__ import annotations

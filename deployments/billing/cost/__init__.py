@@ -1,1 +1,1 @@
-"""Costs between sites: the meter, statements, budgets and contracts (docs/operating/costs.md)."""
+"""Costs between sites: the meter, statements, budgets and contracts (docs/site/pools-and-costs.md)."""

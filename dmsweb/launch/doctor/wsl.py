@@ -44,7 +44,7 @@ def _check_home_and_systemd(home: Home, root: Path) -> CheckResult:
     return CheckResult(
         NAME,
         True,
-        'WSL2; sleep and the start at logon cannot be checked: see "Lend a Windows PC" in the manual',
+        'WSL2; sleep and the start at logon cannot be checked: see "Lend your PC" in the manual',
     )
 
 

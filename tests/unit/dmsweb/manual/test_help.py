@@ -16,6 +16,8 @@ from dmsweb.manual.search import search_manual
 from tests.support.require import ROOT
 from tests.support.web.people import People
 
+HELP_LINK = re.compile(r"""url ['"]help-page['"] ['"]([^'"]+)['"] %}(?:#([\w-]+))?""")
+
 
 def test_the_contents_list_every_page_once() -> None:
     listed = [entry.name for chapter in load_chapters() for entry in chapter.entries]
@@ -35,11 +37,23 @@ def test_every_link_and_picture_in_help_resolves() -> None:
                 )
 
 
+def test_links_from_templates_to_help_resolve() -> None:
+    links = [
+        link
+        for path in (ROOT / "templates").rglob("*.html")
+        for link in HELP_LINK.findall(path.read_text(encoding="utf-8"))
+    ]
+    assert len(links) > 3
+    for name, anchor in links:
+        assert name in map_page_sources()
+        assert anchor in {"", *(section.anchor for section in load_manual_page(name).sections)}, name
+
+
 def test_user_can_navigate_from_the_contents_to_a_page_and_its_picture(people: People) -> None:
     bob = people.client("bob")
-    assert 'href="/help/operating/capabilities/"' in bob.get("/help/").text
-    page = bob.get("/help/operating/capabilities/")
-    assert '<h2 id="tokens-and-chains">' in page.text
+    assert 'href="/help/site/people/"' in bob.get("/help/").text
+    page = bob.get("/help/site/people/")
+    assert '<h2 id="capabilities">' in page.text
     assert 'src="/help/file/pictures/chain.svg"' in page.text
     assert "unsafe" not in page["Content-Security-Policy"]
     assert bob.get("/help/file/pictures/chain.svg")["Content-Type"] == "image/svg+xml"
@@ -47,7 +61,8 @@ def test_user_can_navigate_from_the_contents_to_a_page_and_its_picture(people: P
 
 
 @pytest.mark.parametrize(
-    "path", ["nothing/", "file/nothing.png", "file/../pyproject.toml", "file/reference/queue.md"]
+    "path",
+    ["nothing/", "development/engine/", "file/nothing.png", "file/../pyproject.toml", "file/site/people.md"],
 )
 def test_help_returns_404_for_files_outside_the_manual(people: People, path: str) -> None:
     assert people.client("bob").get(f"/help/{path}").status_code == 404
@@ -56,7 +71,7 @@ def test_help_returns_404_for_files_outside_the_manual(people: People, path: str
 def test_search_links_to_the_section_and_highlights_the_word(people: People) -> None:
     bob = people.client("bob")
     hits = bob.get("/help/", {"words": "Fair SHARE"}).text.partition('id="hits"')[2]
-    assert re.findall(r'href="([^"]+)"', hits)[0] == "/help/reference/queue/#fair-share-and-priority"
+    assert re.findall(r'href="([^"]+)"', hits)[0] == "/help/jobs/gpus-and-sizes/#fair-share-and-priority"
     assert "<mark>share</mark>" in hits
     nothing = bob.get("/help/", {"words": "<b>xyzzy"}).text
     assert "Nothing has all of “&lt;b&gt;xyzzy”" in nothing
@@ -71,7 +86,7 @@ def test_search_ranks_a_heading_match_above_body_matches() -> None:
 
 
 def test_any_excerpt_of_a_section_finds_that_section() -> None:
-    chance, page = random.Random(36), load_manual_page("reference/ensembles")
+    chance, page = random.Random(36), load_manual_page("services/ensembles")
     for _ in range(100):
         section = chance.choice([one for one in page.sections if len(one.text) > 40])
         start = chance.randrange(len(section.text) - 20)
