@@ -1,4 +1,4 @@
-"""Runs a command in the project of a folder that somebody has chosen, as `run --upload FOLDER --project` does."""
+"""Runs a command in the project of a folder that somebody has chosen, as `run` does on the command line."""
 
 from __future__ import annotations
 
