@@ -33,7 +33,7 @@ from bench.site import ROOT, BenchSite
 
 SETTLE_S = 15.0
 WATCH_S = 120.0
-BAR = 1.15
+BAR = 1.1
 
 
 def run() -> list[Result]:

@@ -31,8 +31,8 @@ from bench.turns import in_turns
 from dmsweb.launch.assets import update_static_assets
 from dmsweb.testbed.release import unpack
 
-LAST_RELEASE = "618cb864"
-BAR = 1.15
+LAST_RELEASE = "07615f2f"
+BAR = 1.1
 TASKS = next(work for work in nomad.WORKS if work.short)
 
 
