@@ -127,7 +127,8 @@ def test_invalid_selection_query_is_refused_with_its_reason(
 
 def test_gitignore_that_takes_too_long_is_refused(bob: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(folder_selection, "NUMBERS", replace(NUMBERS, folder_check_s=1.0))
-    response = query_selection(bob, [".gitignore", "a" * 200], {".gitignore": b"*a" * 20 + b"b"})
+    pattern = b"/" + b"*a" * 20 + b"b"  # without the slash, fnmatch would match it in linear time
+    response = query_selection(bob, [".gitignore", "a" * 200], {".gitignore": pattern})
     assert response.status_code == 400 and "take too long" in response.json()["detail"]
 
 

@@ -33,7 +33,9 @@ def test_any_name_survives_the_capital_letter_in_every_kind_of_statement():
 @pytest.mark.django_db
 @pytest.mark.parametrize("name", AWKWARD_NAMES)
 def test_pages_and_rest_show_an_event_with_the_name_unchanged(people, name):
-    deployment, started = people.deploy(status="Running"), ServiceStarted(service=name, machine="pc")
+    # The timeline of a job with one container names no service.
+    deployment = people.deploy(status="Running", only_tasks=False)
+    started = ServiceStarted(service=name, machine="pc")
     record_timeline_event(deployment, EventKind.ALLOCATION, started)
     client = people.client("bob")
     for route in ("deployment", "deployment-details"):
