@@ -557,11 +557,20 @@ class DeploymentViewSet(PredecessorNamesMixin, BehaviorViewSet, viewsets.ReadOnl
         """Download the results of an earlier attempt as a tar archive."""
         return send_attempt_results(request, deployment_get(get_caller_identity(request), self.key, to=EXEC))
 
-    @extend_schema(responses=JobPeriodsSerializer)
+    @extend_schema(
+        parameters=[
+            OpenApiParameter(
+                "trim", bool, description="End with the job, and not when the site learned of its end."
+            )
+        ],
+        responses=JobPeriodsSerializer,
+    )
     @action(detail=True, url_path="job/periods", filterset_fields=(), search_fields=())
     def periods(self, request: Request, pk: str = "") -> Response:
         """Return where and when a job ran, and why it waited. Only a deployment of one task has periods."""
-        return Response(JobPeriodsSerializer(load_job_periods(self.get_object(), timezone.now())).data)
+        trim = request.query_params.get("trim") in serializers.BooleanField.TRUE_VALUES
+        periods = load_job_periods(self.get_object(), timezone.now(), trim=trim)
+        return Response(JobPeriodsSerializer(periods).data)
 
     @paginated_action(EventSerializer)
     def events(self, request: Request, pk: str = "") -> Response:

@@ -59,11 +59,15 @@ class _Records:
     changes: list[ReasonChange] = field(default_factory=list)
 
 
-def load_job_periods(deployment: Deployment, now: datetime) -> JobPeriods:
-    """Return the periods of a job, from its submission to its end or to now. Other deployments have none."""
+def load_job_periods(deployment: Deployment, now: datetime, *, trim: bool = True) -> JobPeriods:
+    """Return the periods of a job, from its submission to its end or to now. Other deployments have none.
+
+    Without `trim`, they go on to the deployment's `completed_at`, when this site learned of the end.
+    """
     if find_job_spec(deployment) is None:
         return JobPeriods(())
-    until = max(_find_end_time(deployment) or now, deployment.created_at)
+    ended_at = _find_end_time(deployment) if trim else deployment.completed_at
+    until = max(ended_at or now, deployment.created_at)
     events = _load_events(deployment)
     local, lent = _load_local_records(deployment, until), _load_lent_records(deployment, until)
     runs = [*_iter_pruned_runs(events, local.runs), *local.runs, *lent.runs]

@@ -17,7 +17,7 @@ def fetch_periods(session: Session, deployment: answers.DeploymentDetail) -> ans
     periods: answers.JobPeriods | None = None
     if deployment["only_tasks"]:
         with suppress_missing_or_forbidden():
-            periods = session.get(f"/deployments/{deployment['id']}/job/periods/")
+            periods = session.get(f"/deployments/{deployment['id']}/job/periods/", trim="true")
     return periods
 
 

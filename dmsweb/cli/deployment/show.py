@@ -19,7 +19,6 @@ from dmsweb.cli.deployment.job_resources import print_job_code, print_job_result
 from dmsweb.cli.deployment.metrics import print_metrics
 from dmsweb.cli.deployment.periods import fetch_periods, print_periods
 from dmsweb.cli.deployment.project import deployment_argument, resolve_deployment_name
-from dmsweb.cli.deployment.timeline import print_timeline
 from dmsweb.client import answers
 from dmsweb.client.instances import format_deployment_state, format_machine_name
 from dmsweb.client.job_resources import fetch_job_use, fetch_newest_results
@@ -233,6 +232,9 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
         print_metrics(out, document.get("metrics"))
         print_periods(out, periods)
         print_parts_table(out, document["shares"], is_single_job=is_single_job)
+        # It loads all statements, which would slow every command that shares this module.
+        from dmsweb.cli.deployment.timeline import print_timeline
+
         print_timeline(out, document["events"], is_single_job=is_single_job)
 
     session.show({**document, "periods": periods} if periods else document, render)

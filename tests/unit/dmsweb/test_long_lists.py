@@ -117,7 +117,7 @@ def test_no_list_reads_the_rows_of_all_deployments(crowd, people):
 @pytest.mark.sqlite  # PostgreSQL keeps long values elsewhere
 @pytest.mark.parametrize(
     ("table", "documents"),
-    [("version", ["source", "ensemble"]), ("deployment", ["reasons", "demand", "metadata"])],
+    [("version", ["source", "ensemble", "compose_file"]), ("deployment", ["reasons", "demand", "metadata"])],
 )
 def test_json_columns_are_last_in_the_table(db, table, documents):
     with connection.cursor() as cursor:

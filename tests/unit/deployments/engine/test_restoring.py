@@ -157,4 +157,4 @@ def test_abandoned_site_is_reported_once_while_the_rest_runs(here: LocalSite, th
     Part.objects.update(heard_at=gone, lost_at=gone, problem={"parted": "it has ended the agreement"})
     deployment_advance(deployment.pk)
     assert deployment_advance(deployment.pk) == states.RUNNING
-    assert deployment.events.filter(text__contains="it has ended the agreement").count() == 1
+    assert deployment.events.filter(text__contains="has ended its agreement with this site").count() == 1

@@ -107,6 +107,8 @@ def test_job_that_ends_while_its_site_is_down_ends_at_that_time(machine, own_job
     deployment_advance(own_job.pk)
 
     assert list_hours(own_job) == [("running", 3)]
+    completed = again(own_job)
+    assert load_job_periods(completed, timezone.now(), trim=False).ended_at == completed.completed_at
     instance.refresh_from_db()
     assert instance.ended_at == ending.at
     assert round((instance.end_known_at - ending.at).total_seconds() / HOUR) == 8

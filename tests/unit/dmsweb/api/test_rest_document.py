@@ -186,9 +186,9 @@ def at_the_edges(schema: dict[str, Any], base: Any) -> Iterator[Any]:
 
 def test_every_operation_answers_a_plain_request_as_documented(judge: Judge, operations: list[Any]) -> None:
     for operation in operations:
-        judge.send(
-            operation, judge.keys(operation), {}, judge.real(operation, least(described(operation)[1]))
-        )
+        query = {"run": "going"} if operation.path.endswith("/comparison/") else {}
+        body = judge.real(operation, least(described(operation)[1]))
+        judge.send(operation, judge.keys(operation), query, body)
     assert judge.told() == "", judge.told()
     read = {one.label for one in operations if one.method.lower() == "get"}
     done = {label for label, status in judge.statuses if status < 300}
