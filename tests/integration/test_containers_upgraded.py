@@ -36,7 +36,6 @@ print(*app.tasks)
 """
 
 
-@pytest.mark.ci
 def test_containers_of_release_0_4_start_with_their_files(tmp_path):
     require("docker")
     release.unpack(str(get_release_source(V0_4)), source := tmp_path / "release")
