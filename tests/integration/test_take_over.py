@@ -185,7 +185,7 @@ def test_a_neighbour_reaches_a_fixed_public_port_by_name_unless_the_file_is_for_
     shop: VersionedDeployment, kept, answer
 ):
     public = find_free_port()
-    shop.ports = [PORTS[0] | {"public": public}]
+    shop.ports = [PORTS[0] | {"public": f"127.0.0.1:{public}"}]
     shop.deploy(
         web=make_web_service("v1", execution={KEEP: kept} if kept else {}),
         caller=make_allocation("sleep", "600"),

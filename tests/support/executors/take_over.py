@@ -29,8 +29,8 @@ Tree = dict[str, Any]
 SMALL = {"cpu": {"cores": 0.5}, "ram": {"size": "64MiB"}, "disk": {"size": "16MiB"}}
 CHECK = {"type": "http", "endpoint": "/health", "port": 8080, "interval": "500ms", "start_period": "60s"}
 PORTS = [
-    {"public": 0, "private": 8080, "allocation": "web", "address": "127.0.0.1"},
-    {"public": 0, "private": 5353, "allocation": "web", "address": "127.0.0.1", "protocol": "udp"},
+    {"public": "127.0.0.1:0", "private": 8080, "allocation": "web"},
+    {"public": "127.0.0.1:0", "private": 5353, "allocation": "web", "protocol": "udp"},
 ]
 RESOLVE = "import socket, sys; print(*socket.gethostbyname_ex(sys.argv[1])[2])"
 
