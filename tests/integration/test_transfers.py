@@ -48,6 +48,7 @@ def awaited(person: Person, key: int, **wanted: Any) -> dict[str, Any]:
 def test_volume_is_copied_to_a_provider_then_to_another_and_back(idle: Bed, tmp_path: Path) -> None:
     here, there, third = idle.sites
     fay, gus = (Person.added(here, name, tmp_path) for name in ("fay", "gus"))
+    fay.accept_site(there)
     fay.writes("trip", here)
     fill_folder(list_volume_folders(here, "trip")[0])
     said = fay.cli("volumes", "copy", "trip", "--to", there.did, "--wait").stdout

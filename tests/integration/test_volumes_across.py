@@ -41,6 +41,7 @@ def test_an_unnamed_volume_at_a_provider_stays_until_its_owner_deletes_it(idle: 
     there.cli("prune", "--all", "--all-owners", "--yes")
     dora.cli("start", key, "--wait")
     assert dora.notes(key) == ["dora"] * 2
+    dora.accept_site(there)
     # Nothing names the provider, and their own site has room.
     assert dora.keeps(None, "--replace", "--yes")[1] == ["dora"] * 3
 

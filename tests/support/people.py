@@ -33,6 +33,10 @@ class Person:
         """Run `./dms ARGS` as this person."""
         return self.site.cli(*args, "--url", self.site.url, "--token", self.token, check=check)
 
+    def accept_site(self, other: BedSite) -> None:
+        """Let the person's work with volumes go to a site that it does not name."""
+        self.cli("costs", "accept-site", other.did)
+
     def get(self, path: str, /, **params: str) -> httpx.Response:
         """Read a resource below /api/v1 as this person."""
         headers = {"Authorization": f"Bearer {self.token}"}

@@ -19,6 +19,7 @@ def check_volumes_stay_apart(here: BedSite, there: BedSite, folder: Path) -> tup
     for person in (ann, ben):
         assert person.writes("work", there) == (False, [person.name])
     for person in (ann, ben):
+        person.accept_site(there)
         assert person.writes("work") == (True, [person.name] * 2)
         assert {name: row["site"] for name, row in person.volumes().items()} == {"work": there.did}
     return ann, ben
