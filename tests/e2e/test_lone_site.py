@@ -31,6 +31,7 @@ def test_all_read_behaviors_without_arguments_work_on_a_lone_site(site: Site) ->
     behaviors.remove("/public/callback")  # only another site can be called back
     routes = json.loads((Path(__file__).parents[2] / "docs" / "openapi.json").read_text())["paths"]
     lists = [path for path, methods in routes.items() if "get" in methods and "{" not in path]
+    lists.remove("/api/v1/comparison/")  # it needs one of two parameters
     headers = {"Authorization": f"Bearer {site.token}"}
     with httpx.Client(base_url=site.url, headers=headers, trust_env=False, timeout=60) as http:
         answers = {path: http.post(f"/api/v1{path}", json={}) for path in behaviors}
