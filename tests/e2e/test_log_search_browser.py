@@ -51,7 +51,7 @@ def test_whole_log_is_searchable_and_deleted_with_its_deployment(site: Site, bro
         expect(other.locator("html")).to_have_attribute("data-live", "on")
         page.get_by_label("More actions").click()
         page.get_by_role("button", name="Delete").click()
-        expect(page.locator("#delete-dialog")).to_contain_text("A short record stays")
+        expect(page.locator("#delete-dialog")).to_contain_text("Its volumes stay, and a short record")
         page.get_by_role("button", name="Delete it").click()
         page.wait_for_url("**/deployments/")
         # Whoever else looked at it is led to the list, and told.
