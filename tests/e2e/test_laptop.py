@@ -16,10 +16,10 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.support.apps.science import PYTORCH
 from tests.support.gpus.machines import RTX_4090, Machine
 from tests.support.gpus.simulation import Simulation
 from tests.support.owner import submit_form
+from tests.support.python_jobs import tag_official_image
 from tests.support.require import ROOT, require
 from tests.support.site import running_site
 
@@ -28,6 +28,14 @@ IMAGE = "dms.local/base:1"
 LENDER = "chem-lab"
 MAX_INSTALLED_BYTES = 80_000_000
 TRAIN = "mkdir -p out; rev data.txt > out/checkpoint; echo trained; ls /dev | grep 'nvidia[0-9]' || true\n"
+TRAIN_IN_PYTHON = """
+from pathlib import Path
+Path("out").mkdir()
+Path("out/checkpoint").write_text(Path("data.txt").read_text().upper())
+print("trained", *(device.name for device in Path("/dev").glob("nvidia[0-9]")))
+"""
+# No such release exists, so the test cannot replace an image that somebody has pulled.
+PYTHON_VERSION = "3.97"
 RUN_IN_KERNEL = """
 from jupyter_client.manager import run_kernel
 with run_kernel() as kernel:
@@ -75,10 +83,13 @@ def dashboard(tmp_path_factory):
     gpus = Simulation(tmp_path_factory.mktemp("gpus"), Machine((RTX_4090,)))
     gpus.write_library_cache()
     with (
+        tag_official_image(PYTHON_VERSION),
         running_site({**gpus.environment, "DMS_TLS": "self", "DMS_SITE_NAME": LENDER}) as lender,
         running_site({"DMS_TLS": "self"}) as site,
     ):
         lender.cli("machines", "onboard")
+        # The stand-in was not pulled from a registry, so it counts as the lender's private image.
+        lender.cli("machines", "allow", "images", f"python:{PYTHON_VERSION}")
         site.cli("join", lender.json("invite", "--pool")["Link"], "--yes")
         trust = ssl.create_default_context(cafile=site.home / "tls" / "certificate.pem")
         with httpx.Client(
@@ -150,16 +161,20 @@ def test_ssh_and_sync_reach_a_workspace_on_the_lent_machine(laptop):
 def test_example_of_the_guide_passes_mypy_and_runs_in_jupyter(laptop):
     guide = (ROOT / "docs/start/install.md").read_text()
     example = textwrap.dedent(re.search(r"^    from dmsweb.client .*?(?=^\S)", guide, re.M | re.S)[0])
-    example = example.replace(PYTORCH.official, IMAGE).replace('["python", "train.py"]', '["sh", "train.sh"]')
     (laptop.home / "example.py").write_text(example)
     mypy = f"{sys.executable} -m mypy --python-executable ../venv/bin/python --cache-dir ../mypy"
     laptop.run(f"{mypy} --strict --disallow-any-expr ../example.py")
 
     laptop.run("pip install --no-compile ipykernel")
+    # The example has no `on`, which would accept the lender.
+    laptop.run(f"dms costs accept-site {LENDER}")
     (laptop.project / "data.txt").write_text("ghi\n")
+    (laptop.project / ".python-version").write_text(PYTHON_VERSION)
+    (laptop.project / "train.py").write_text(TRAIN_IN_PYTHON)
     (laptop.project / "workers.py").write_text("raise SystemExit('a module of the project was imported')")
     shutil.rmtree(laptop.project / "out", ignore_errors=True)
     (laptop.home / "notebook.py").write_text(RUN_IN_KERNEL)
-    cell_value = [laptop.project / "out"]
-    assert laptop.run("python ../notebook.py") == f"trained\nnvidia0\n{cell_value}"
-    assert (laptop.project / "out" / "checkpoint").read_text() == "ihg\n"
+    warning, output, cell_value = laptop.run("python ../notebook.py").splitlines()
+    assert "CUDA does not start in its container" in warning  # the simulated driver works only on the host
+    assert (output, cell_value) == ("trained nvidia0", str([laptop.project]))
+    assert (laptop.project / "out" / "checkpoint").read_text() == "GHI\n"
