@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import posixpath
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cached_property, partial
 from typing import Final
 
@@ -26,7 +27,7 @@ from deployments.rules.browsing import ENTRIES_MAX
 from deployments.rules.states import ALLOCATION_TERMINAL, AllocationStatus
 from deployments.spec.formats.entries import FILE, decode_file_name
 from deployments.spec.formats.results import GENERATED_FOLDERS
-from deployments.storage.files.services import get_results_source, locate_bundle_store
+from deployments.storage.files.services import get_results_source, locate_job_bundle_store
 from deployments.storage.results.copies import find_offline_results, list_job_copies
 from deployments.storage.results.reader import ResultsReader
 
@@ -119,10 +120,12 @@ class JobResults:
         folder = allocation.parsed_spec.keep_changes
         for file in allocation.workload.files:
             if file.bundle and file.path == folder:
-                entries = locate_bundle_store(allocation.owner, file.bundle).read_entries(file.bundle)
-                uploaded = {
-                    f"{folder}/{decode_file_name(entry.path)}" for entry in entries if entry.type == FILE
-                }
+                # Only a worker node may have a guest's upload. Without its list, every file counts as a result.
+                with suppress(Refusal):
+                    entries = locate_job_bundle_store(allocation, file.bundle).read_entries(file.bundle)
+                    uploaded = {
+                        f"{folder}/{decode_file_name(entry.path)}" for entry in entries if entry.type == FILE
+                    }
         foreign = self._list_foreign_paths()
         started = allocation.started_at.timestamp() if allocation.started_at else 0
 

@@ -57,9 +57,13 @@ FETCHES = SharedSupply("fetches of repositories", "git_fetches_at_once", "busy",
 
 def get_upload_store(owner: Identity) -> FileStore:
     """Return the uploaded files of an owner; raise Refusal in a process that cannot read them."""
+    return _open_store(owner.did)
+
+
+def _open_store(owner_key: str) -> FileStore:
     if WORKER_INTERFACES.files is None:
         raise Refusal("files_unavailable", "this process cannot read files", status=503)
-    return WORKER_INTERFACES.files(owner.did)
+    return WORKER_INTERFACES.files(owner_key)
 
 
 def open_store_for_upload(owner: Identity) -> FileStore:
@@ -84,7 +88,16 @@ def get_shared_upload_store() -> FileStore:
 
 def locate_bundle_store(owner: Identity, digest: str) -> FileStore:
     """Return the store that has a bundle for an owner: their own, or the shared one."""
-    own, shared = get_upload_store(owner), get_shared_upload_store()
+    return _choose_store(get_upload_store(owner), digest)
+
+
+def locate_job_bundle_store(allocation: Allocation, digest: str) -> FileStore:
+    """Return the store that has a job's upload. A lender has one store for each person of the borrowing site."""
+    return _choose_store(_open_store(allocation.storage_owner_key), digest)
+
+
+def _choose_store(own: FileStore, digest: str) -> FileStore:
+    shared = get_shared_upload_store()
     return shared if not own.has_bundle(digest) and shared.has_bundle(digest) else own
 
 

@@ -14,7 +14,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation
 from deployments.spec.formats.entries import FILE, ROOT, BundleEntry
 from deployments.spec.formats.results_manifest import ManifestEntry, ManifestHeader
-from deployments.storage.files.services import get_results_source, locate_bundle_store
+from deployments.storage.files.services import get_results_source, locate_job_bundle_store
 from deployments.storage.results.reader import ResultsReader
 from deployments.storage.results.versions import list_job_versions
 
@@ -47,7 +47,7 @@ def _find_uploaded_names(reader: ResultsReader, top: bytes) -> set[bytes] | None
         for mount in workload.files:
             folder = _make_name(mount.path)
             if mount.bundle and (_is_within(top, folder) or _is_within(folder, top)):
-                for given in locate_bundle_store(allocation.owner, mount.bundle).read_entries(mount.bundle):
+                for given in locate_job_bundle_store(allocation, mount.bundle).read_entries(mount.bundle):
                     name = _join_name(folder, given.path)
                     if _is_unchanged(reader.entries.get(name), given):
                         names.add(name)

@@ -28,10 +28,11 @@ from capabilities.services import ensure_peer_identity
 from deployments.access.worker_interfaces import ExecCommand
 from deployments.models import Allocation, Deployment, Job, LendingPause, Part, Quota, ResultsVersion
 from deployments.monitoring.results.job_results import JobResults
+from deployments.monitoring.results.listing import PathInfo
 from deployments.monitoring.results.summary import ResultsSummary, summarize_results
 from deployments.remote.lending.transfer_rate import GuestRateLimit
 from deployments.remote.services.grants import grant_ensemble_access
-from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, FILE, LINK, BundleEntry
+from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, FILE, FOLDER, LINK, ROOT, BundleEntry
 from deployments.spec.formats.results import AttemptResults
 from deployments.statements.results import ResultsCopyFailed
 from deployments.storage.files.messages import SnapshotResponse
@@ -415,6 +416,26 @@ def test_newest_results_are_listed_from_the_copy_while_the_job_cannot_be_read(jo
     summary = summarize(job)
     assert [(file.name, file.size_bytes) for file in summary.files] == [("out/weights", len(WEIGHTS))]
     assert (summary.is_from_copy, summary.copy.taken_at) == (True, ResultsVersion.objects.get().taken_at)
+
+
+@pytest.mark.parametrize(("has_upload", "expected"), [(True, ["new"]), (False, ["new", "train.py"])])
+def test_lender_lists_the_results_of_a_running_guest(job, monkeypatch, has_upload, expected):
+    Deployment.objects.update(person="0123456789abcdef")
+    job.row.refresh_from_db()
+    store = BundleStore.for_owner(settings.DMS_HOME.root, job.row.storage_owner_key)
+    entries = [
+        BundleEntry(ROOT, FOLDER, 0o755),
+        BundleEntry(b"train.py", FILE, 0o644, size=1, chunks=(store.add(b"x"),)),
+    ]
+    digest = store_folder_bundle(store, entries).digest if has_upload else "0" * 64
+    execution = {"type": "docker", "params": {"image": "x", "files": [{"path": "/work", "bundle": digest}]}}
+    spec = make_spec_document(results=["/work"], keep_changes="/work", execution=execution)
+    Allocation.objects.update(spec=spec, started_at=timezone.now())
+    files = [PathInfo(name=name, type="file") for name in ("new", "train.py")]
+    monkeypatch.setattr(JobResults, "inspect_path", lambda self, path: PathInfo(type="folder", entries=files))
+
+    summary = summarize(job)
+    assert (summary.problem, [file.name for file in summary.files]) == ("", expected)
 
 
 def test_final_results_are_listed_as_soon_as_they_have_arrived(job):
