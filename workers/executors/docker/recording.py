@@ -7,7 +7,8 @@ readers take the rest from there, after skipping as many bytes as are recorded h
 
 The engine holds a line back until it ends or has 16 KiB, so a progress bar stands still there for minutes. A recording
 that has broken off is therefore continued in a copy. That copy lacks the start of the line that the engine was holding
-back, so it only serves while the container runs, and never a reader that needs every byte.
+back, so it only serves while the container runs, and never a reader that needs every byte. The engine
+also gives all pieces of a long line one time, so the last state of a bar gets its time from that copy.
 """
 
 from __future__ import annotations
@@ -49,6 +50,7 @@ WHOLE, LOCK = "whole", "lock"
 CONTINUATION = "continuation"
 END_S = 2.0
 PAUSE_S = 0.01
+ENGINE_LINE_BYTES = 16_384
 
 
 class Recording:
@@ -340,12 +342,53 @@ def _read_incomplete_recording(
     yield from _read_unrecorded(engine, container, recording, query, stopped)
 
 
+class BarTimeCorrector:
+    """Gives the last state of each long, redrawn line in one stream of the engine's log the time of its drawing.
+
+    A reader that continues later must get the same times. So one that `waits` lets the continuation catch up.
+    """
+
+    def __init__(self, continuation: Recording, *, waits: bool) -> None:
+        self._continuation, self._waits = continuation, waits
+        self._stream_bytes = self._line_bytes = self._line_ns = self._corrected_ns = 0
+
+    def correct_piece(self, piece: LogPiece) -> list[LogPiece]:
+        """Return the next piece of the stream, in two parts if it ends such a line."""
+        engine_ns, number, payload = piece
+        self._stream_bytes += len(payload)
+        _, newline, line = payload[:-1].rpartition(b"\n")
+        is_same_line = not newline and engine_ns == self._line_ns
+        line_bytes = len(line) + 1 + (self._line_bytes if is_same_line else 0)
+        # The engine stores a line in parts of equal size, so any other size means that the container has ended.
+        has_ended = payload.endswith(b"\n") or line_bytes % ENGINE_LINE_BYTES != 0
+        self._line_bytes, self._line_ns = 0 if has_ended else line_bytes, engine_ns
+        at_ns = max(engine_ns, self._corrected_ns)
+        if not has_ended or line_bytes <= ENGINE_LINE_BYTES or (cut := payload.rstrip().rfind(b"\r")) < 0:
+            return [(at_ns, number, payload)]
+        self._corrected_ns = max(at_ns, self._find_drawing_time(number, payload[cut:]))
+        return [(at_ns, number, payload[:cut]), (self._corrected_ns, number, payload[cut:])]
+
+    def _find_drawing_time(self, number: int, state: bytes) -> int:
+        # The continuation lacks less than one part of a line, and repeats the little that came while it began.
+        near = range(
+            self._stream_bytes - len(state) - ENGINE_LINE_BYTES, self._stream_bytes + ENGINE_LINE_BYTES
+        )
+        gives_up_at = time.monotonic() + END_S
+        while True:
+            may_arrive = self._waits and self._continuation.is_growing and time.monotonic() < gives_up_at
+            at_ns = logfiles.find_write_time(self._continuation.folder, number, state, near)
+            if at_ns or not may_arrive:
+                return at_ns
+            time.sleep(PAUSE_S)
+
+
 def _read_unrecorded(
     engine: Engine, container: str, recording: Recording, query: LogQuery, stopped: Callable[[], bool]
 ) -> Iterator[list[LogPiece]]:
     """Yield what the engine's log has beyond a recording that no longer grows."""
     written, last_ns = logfiles.measure_written_logs(recording.folder)
     left = {number: written[number] for number in logs.resolve_stream_numbers(query)}
+    correctors = {number: BarTimeCorrector(recording.continuation, waits=query.follow) for number in left}
     for batch in logs.read_engine_log(
         engine,
         container,
@@ -354,11 +397,17 @@ def _read_unrecorded(
         recording.begins,
     ):
         rest: list[LogPiece] = []
-        for at_ns, number, payload in batch:
+        # The engine has applied `until` to its own times.
+        pieces = (
+            batch
+            if query.until
+            else [part for piece in batch for part in correctors[piece[1]].correct_piece(piece)]
+        )
+        for engine_ns, number, payload in pieces:
             recorded_bytes = min(left[number], len(payload))
             left[number] -= recorded_bytes
             # Times must never fall between the recording and the engine's log, so that a reader can continue from any.
-            at_ns = max(at_ns, last_ns)
+            at_ns = max(engine_ns, last_ns)
             if recorded_bytes < len(payload) and at_ns >= (query.since_ns or 0):
                 rest.append((at_ns, number, payload[recorded_bytes:]))
         if rest:

@@ -163,6 +163,20 @@ def measure_written_logs(folder: Path) -> tuple[dict[int, int], int]:
     return sizes, last_ns
 
 
+def find_write_time(folder: Path, stream: int, text: bytes, offsets: range) -> int:
+    """Return when a text was first written within these offsets of a stream, which count deleted bytes; 0 if never."""
+    with contextlib.ExitStack() as stack:
+        parts = open_log_parts(folder / f"{NAMES[stream]}.log")
+        for part in parts:
+            stack.callback(part.close)
+        for part in parts:
+            start, end = max(0, offsets.start - part.before), max(0, offsets.stop - part.before)
+            if (index := os.pread(part.handle, end - start, start).find(text)) >= 0:
+                part.load_new_marks()
+                return part.get_write_time(start + index)
+    return 0
+
+
 def align_pieces_to_lines(slices: Iterable[tuple[int, bytes]], stream: int) -> Iterator[LogPiece]:
     """Yield pieces that end with a line, or within one that is redrawn or longer than a chunk.
 

@@ -1,14 +1,19 @@
-"""The recording of a task's output counts as complete only if it has some."""
+"""When the recording of a task's output counts as complete, and the times of what it has missed."""
 
 from __future__ import annotations
 
 import socket
 import struct
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
-from workers.executors.docker.recording import RecordingWriter
+from deployments.access.logs.query import LogQuery
+from deployments.access.logs.text import SECOND_NS, LogPiece
+from workers.executors.docker import logs
+from workers.executors.docker.engine import Engine
+from workers.executors.docker.recording import ENGINE_LINE_BYTES, Recording, RecordingWriter, read_recording
 
 
 @pytest.mark.parametrize(("sent", "whole"), [(b"", False), (struct.pack(">BxxxL", 1, 3) + b"out", True)])
@@ -21,3 +26,39 @@ def test_empty_recording_does_not_count_as_complete(tmp_path: Path, sent: bytes,
         continue
     writer.close()
     assert (writer.recording.is_complete, writer.recording.is_growing) == (whole, False)
+
+
+def record_pieces(folder: Path, pieces: list[LogPiece], *, has_ended: bool) -> Recording:
+    writer = RecordingWriter(folder, socket.socket(), b"", lambda: has_ended)
+    writer.write_pieces(pieces)
+    writer.close()
+    return writer.recording
+
+
+@pytest.mark.parametrize("follow", [False, True])
+@pytest.mark.parametrize("ending", [b"", b"\n"], ids=["stopped", "finished"])
+def test_last_state_of_a_bar_keeps_its_time_after_a_restart_of_the_site(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, ending: bytes, follow: bool
+) -> None:
+    states = [b"\r 23%%|##        | %d/5000 [00:01<00:05, 5.00it/s]" % step for step in range(1, 1001)]
+    states[-1] += ending
+    drawn = [(second * SECOND_NS, 2, state) for second, state in enumerate(states, 1)]
+    recording = record_pieces(tmp_path / "recorded", drawn[:400], has_ended=False)
+    record_pieces(recording.continuation.folder, drawn[:400] + drawn[600:], has_ended=True)
+    line = b"".join(states)
+    batches = [
+        [(SECOND_NS, 2, line[at : at + ENGINE_LINE_BYTES])] for at in range(0, len(line), ENGINE_LINE_BYTES)
+    ]
+    monkeypatch.setattr(logs, "read_engine_log", lambda *arguments: iter(batches))
+
+    reading = read_recording(
+        Mock(spec=Engine),
+        "job",
+        recording,
+        LogQuery(follow=follow),
+        is_running=lambda: False,
+        stopped=lambda: False,
+    )
+    pieces = [piece for batch in reading for piece in batch]
+    assert b"".join(payload for _, _, payload in pieces) == line
+    assert pieces[-1] == drawn[-1]
