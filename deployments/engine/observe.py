@@ -331,6 +331,9 @@ def _load_parts(deployment: Deployment, now: datetime) -> dict[str, PartFacts]:
             is_reachable=peer is not None and peer.state == "reachable",
             lost_at=row.lost_at,
             left_at=row.left_at,
+            has_ended_agreement=bool(
+                peer and peer.agreement_ended_at and peer.agreement_ended_at >= row.heard_at
+            ),
             stop_asked_at=row.stop_asked_at,
             tries=row.tries,
             trouble=row.trouble,

@@ -213,6 +213,7 @@ class PartFacts:
     is_reachable: bool = False  # the last message to or from its site, about anything, has arrived
     lost_at: datetime | None = None
     left_at: datetime | None = None  # when the site announced its shutdown
+    has_ended_agreement: bool = False  # the site has said so since its last report
     stop_asked_at: datetime | None = None
     tries: int = 0
     trouble: str = ""

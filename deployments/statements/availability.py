@@ -48,7 +48,9 @@ class LendingSiteShutDown(Statement):
     machines: tuple[str, ...]
 
     def describe(self) -> str:
-        return f"{self.site} has shut down"
+        return (
+            f"the site {self.site} was stopped; the work there keeps running unless the machine itself is off"
+        )
 
 
 @statement("lending_site_returned")

@@ -1,8 +1,10 @@
-"""The signal that a person has made an agreement with another site, by joining it or by an invitation that it used.
+"""The signals about agreements with other sites.
 
     agreement_made.send(sender=None, person=identity, site_did=peer.did)
+    agreement_ended_there.send(sender=None, site_did=peer.did)
 
-The signal is sent inside the transaction that stores the agreement.
+The first says that a person has joined a site, or that it has used their invitation. It is sent inside the transaction
+that stores the agreement. The second follows the first refusal of a site that has ended the agreement.
 """
 
 from __future__ import annotations
@@ -10,3 +12,4 @@ from __future__ import annotations
 from django.dispatch import Signal
 
 agreement_made = Signal()
+agreement_ended_there = Signal()

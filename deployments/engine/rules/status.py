@@ -20,6 +20,7 @@ from deployments.remote.rules.offline import explain_wait
 from deployments.rules.failures import STOPPED_BY_OTHERS, Cause
 from deployments.rules.reasons import ReasonLine
 from deployments.rules.states import TERMINAL, AllocationStatus, Desired, Status
+from deployments.statements.absences import SiteAgreementEnded
 from deployments.statements.lists import combine_reasons
 from deployments.statements.pauses import DeploymentPaused, FetchingResults, ResultsOutOfReach
 from deployments.statements.placement import LookingAgain, PlacingAgain
@@ -199,11 +200,14 @@ def _add_offline_machines(facts: DeploymentFacts, derived: DerivedStatus, now: d
     """Add the offline machines to the reason of a status. Instances that will be placed elsewhere do not count."""
     if derived.status not in (Status.RUNNING, Status.UPDATING):
         return derived
-    wait_reasons = []
+    wait_reasons: list[Statement] = []
     for instance in facts.live:
         absence = facts.find_absence(instance)
         will_relocate = instance.leased or (instance.fenced and instance.machine.lost_at)
-        if absence and not will_relocate:
+        if (part := facts.parts.get(instance.site)) and part.has_ended_agreement:
+            # It is written off only once it must have stopped there, but it must not look alive until then.
+            wait_reasons.append(SiteAgreementEnded(part.name, by_other_site=True))
+        elif absence and not will_relocate:
             may_run = instance.status is AllocationStatus.RUNNING
             wait_reasons.append(explain_wait(instance.machine.name, absence, now, may_run=may_run))
     if not wait_reasons:

@@ -1,4 +1,4 @@
-"""Sends and stores the news that a site shuts down. Without it, the others notice the silence a little later."""
+"""Sends and stores the news that a site goes away. Without it, the others notice the silence a little later."""
 
 from __future__ import annotations
 
@@ -94,3 +94,10 @@ def record_goodbye(did: str, now: datetime) -> None:
                 event = LendingSiteShutDown(str(peer), list_site_machines(deployment, did))
                 record_timeline_event(deployment, EventKind.RECOVERY, event, site=did)
                 enqueue_on_commit(ADVANCE_TASK, key, queue="orchestrator")
+
+
+def advance_deployments_on_site(*, site_did: str, **_: object) -> None:
+    """Let the engine look at the work on a site. This receives the signal `agreement_ended_there`."""
+    parts = Part.objects.filter(site=site_did, state=states.PartState.ALLOCATED)
+    for key in parts.values_list("deployment", flat=True):
+        enqueue_on_commit(ADVANCE_TASK, key, queue="orchestrator")

@@ -18,10 +18,12 @@ from deployments.models import Allocation, Deployment, Job, Part
 from deployments.remote.allocation_messages import OfAllocation
 from deployments.rules.paths import build_allocation_path, build_ensemble_path
 from deployments.selectors import build_instance_id_filter
+from deployments.statements.absences import SiteAgreementEnded
 from node.actors.rules.envelope import Payload
 from node.models import Node, Peer
+from node.peers.exclusions import is_agreement_end
 from node.peers.rules.addresses import append_certificate_pin
-from node.peers.rules.delivery import Unreachable
+from node.peers.rules.delivery import RefusedThere, Unreachable
 from node.peers.rules.multiaddr import get_transport_name, is_multiaddr
 from node.peers.selectors.names import get_site_name
 from node.peers.services.sending import Destination, build_peer_destination, invoke_peer
@@ -77,9 +79,15 @@ def route_to_allocation(
     if part is None:
         raise Refusal("not_found", f"{get_site_name(site)} never had {allocation.name}", status=404)
     request = build_instance_reference(allocation, part).wire() | dict(payload)
-    return route_to_site(
-        site, build_allocation_path(allocation.deployment_id, action), request, timeout_s=timeout_s
-    )
+    path = build_allocation_path(allocation.deployment_id, action)
+    try:
+        return route_to_site(site, path, request, timeout_s=timeout_s)
+    except RefusedThere as refusal:
+        if is_agreement_end(refusal):
+            # In the other site's own words, "this site" means itself, and ours is only a DID.
+            refusal.detail = str(SiteAgreementEnded(get_site_name(site), by_other_site=True))
+            refusal.args = (refusal.detail,)
+        raise
 
 
 def route_to_site(

@@ -199,7 +199,8 @@ def derive_display_state(
 ) -> str:
     """Return the stored name that says most about a deployment: its status may hide a wait or a stop."""
     if queued and status == "Running":
-        return NOT_ANSWERING  # only this site waits; the work may well run
+        # Only this site waits. The work may well run, unless its site has ended the agreement.
+        return FAILURES_SHOWN_APART.get(reason_code or "", NOT_ANSWERING)
     if queued and status in ("Preparing", "Updating"):
         return "queued"
     if status == "Failed":

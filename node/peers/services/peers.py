@@ -34,6 +34,7 @@ from node.peers.rules.multiaddr import is_endpoint_address, is_multiaddr
 from node.peers.selectors.names import rename_peer_identity
 from node.peers.services.endpoint import reload_endpoint
 from node.peers.services.host import list_own_multiaddrs
+from node.peers.signals import agreement_ended_there
 from node.selectors import get_site_node
 from node.site.selectors import get_site_address
 from node.statements.sites import (
@@ -229,6 +230,8 @@ def record_agreement_state(peer: Peer, *, has_ended: bool) -> None:
     """Record what the site's answer says: that it has ended the agreement, or that it accepts this site again."""
     if has_ended != (peer.agreement_ended_at is not None):
         _update_peer(peer, {"agreement_ended_at": timezone.now() if has_ended else None})
+        if has_ended:
+            agreement_ended_there.send(sender=None, site_did=peer.did)
 
 
 def _update_peer(peer: Peer, values: dict[str, object]) -> None:

@@ -8,6 +8,7 @@ import pytest
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
+from deployments.access.logs.query import LogQuery
 from deployments.access.open.routes import resolve_service_route
 from deployments.billing.cost.rules.spans import to_epoch_second
 from deployments.billing.cost.services.budgets import compute_budget_share_s, set_budget
@@ -17,6 +18,7 @@ from deployments.models import Deployment, Part
 from deployments.operations.cleanup import removal
 from deployments.operations.sleep.services import wake_sleeping_deployment
 from deployments.pages.listing import SHOWN_STATES, count_deployments_by_state, load_deployment_listing
+from deployments.remote.goodbye import services as goodbyes
 from deployments.remote.goodbye.services import record_goodbye
 from deployments.services.sleep import mark_asleep
 from deployments.services.stop import request_deployment_stop
@@ -265,3 +267,28 @@ def test_evictions_do_not_count_against_the_placement_limit_of_a_launch(here, th
     there.states = {"one": "running"}
     place_again(deployment)
     assert (again(deployment).status, deployment.instances.count()) == ("Running", 6)
+
+
+def test_goodbye_does_not_claim_that_the_machine_is_off(here, there):
+    deployment = start_remote_deployment(here, there)
+    record_goodbye(there.other.did, timezone.now())
+    text = deployment.events.get(code="lending_site_shut_down").text
+    assert text.endswith("was stopped; the work there keeps running unless the machine itself is off")
+
+
+def test_first_refusal_after_the_end_of_the_agreement_ends_the_state_running(here, there, monkeypatch):
+    deployment = start_remote_deployment(here, there)
+    woken = []
+    monkeypatch.setattr(goodbyes, "enqueue_on_commit", lambda task, key, **options: woken.append(key))
+    there.refuses["logs"] = Refusal(
+        "peer_ended", "this site has ended its agreement with did:key:z", status=403
+    )
+    with pytest.raises(Refusal) as refused:
+        logs.fetch_remote_log_part(deployment.allocations.get(), LogQuery(), "")
+    assert refused.value.detail.endswith(" has ended its agreement with this site")
+    assert woken == [deployment.pk]
+
+    deployment_advance(deployment.pk)
+    deployment = again(deployment)
+    assert (deployment.status, deployment.shown) == ("Running", "agreement_ended")
+    assert deployment.reason == refused.value.detail
