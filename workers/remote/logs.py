@@ -27,6 +27,7 @@ from node.peers.rules.delivery import Unreachable
 from node.peers.selectors.names import get_site_name
 from workers.runtime.task_locks import run_exclusively
 from workers.storage.site.attempts import fetch_stored_logs
+from workers.streams.log.files import MISSING
 from workers.streams.log.storage import (
     COMPLETE_MARKER,
     get_attempt_folder,
@@ -197,6 +198,8 @@ def keep_if_due(allocation_id: str) -> None:
         logger.warning("the log of %s is not available: %s", row.pk, refusal.detail)
         folder = get_attempt_folder(row, row.attempt)
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+        notice = build_log_notice(f"this log may be incomplete: {refusal.detail}")
+        (folder / MISSING).write_bytes(notice[2])
         (folder / COMPLETE_MARKER).touch()
 
 

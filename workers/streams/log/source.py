@@ -38,6 +38,7 @@ from workers.streams.log.storage import (
     get_allocation_log_folder,
     get_attempt_folder,
     has_stored_output,
+    has_whole_log,
     list_local_log_attempts,
     read_live_log,
     store_attempt_log,
@@ -341,7 +342,10 @@ def _build_attempt_notice(allocation: Allocation, attempt: int, query: LogQuery)
         return []
     text = f"this is the log of attempt {attempt}"
     if allocation.status in states.ALLOCATION_TERMINAL:
-        text += f": attempt {allocation.attempt} wrote nothing"
+        if has_whole_log(allocation, allocation.attempt):
+            text += f": attempt {allocation.attempt} wrote nothing"
+        else:
+            text += f": this site has no log of attempt {allocation.attempt}"
     elif not query.follow:  # a follower keeps the notice on its screen while the newest attempt writes
         text += f": attempt {allocation.attempt} has written nothing yet"
     return [build_log_notice(text)]

@@ -80,6 +80,12 @@ def has_stored_output(allocation: Allocation, attempt: int) -> bool:
     return any(_measure_log(folder / f"{name}.log") for name in NAMES.values())
 
 
+def has_whole_log(allocation: Allocation, attempt: int) -> bool:
+    """Say whether the attempt's log was stored, perhaps empty, and nothing is known to be missing from it."""
+    folder = get_attempt_folder(allocation, attempt)
+    return (folder / "stdout.log").exists() and not (folder / MISSING).exists()
+
+
 def read_live_log(
     allocation: Allocation, query: LogQuery, stopped: Callable[[], bool] = lambda: False
 ) -> Iterator[list[LogPiece]]:

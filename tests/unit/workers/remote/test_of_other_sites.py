@@ -156,6 +156,23 @@ def test_missing_remote_log_is_not_retried_forever(row: Allocation, there: LogPr
     assert logs.list_pending_remote_logs(timezone.now()) == []
 
 
+@pytest.mark.parametrize("has_arrived", [False, True])
+def test_log_that_never_arrived_is_not_called_empty(
+    row: Allocation, there: LogProvider, has_arrived: bool
+) -> None:
+    storage.store_log_pieces(row, 1, [LINES])
+    Allocation.objects.update(status="failed", attempt=2, ended_at=timezone.now())
+    if has_arrived:
+        storage.store_log_pieces(row, 2, [])
+        (storage.get_attempt_folder(row, 2) / storage.COMPLETE_MARKER).touch()
+    there.refusal = Refusal("peer_ended", "this site has ended its agreement", status=403)
+    logs.keep_if_due(row.pk)
+
+    expected = b"attempt 2 wrote nothing" if has_arrived else b"this site has no log of attempt 2"
+    assert expected in text(row)
+    assert (b"has ended its agreement with this site" in text(row, attempt=2)) is not has_arrived
+
+
 def beside_another(row: Allocation) -> None:
     """Give the allocation a neighbour, so that its stop does not end the part."""
     tree = factories.make_ensemble({name: factories.make_allocation("service") for name in ("one", "two")})
