@@ -58,4 +58,4 @@ class JobPeriodsSerializer(serializers.Serializer[JobPeriods]):
 
     def get_waiting_s(self, job: JobPeriods) -> float:
         """Return all the time that does not count as running."""
-        return job.waiting_s + job.unknown_s
+        return job.waiting_s + job.stopped_s + job.unknown_s

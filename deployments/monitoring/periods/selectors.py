@@ -13,6 +13,7 @@ from operator import attrgetter
 from typing import Final
 from uuid import UUID
 
+from django.db.models import Exists, OuterRef, Q, Subquery
 from django.db.models.fields.json import KT
 
 from capabilities.config.numbers import NUMBERS
@@ -20,7 +21,7 @@ from capabilities.rules.statements import load_statement
 from deployments.billing.cost.rules.amounts import ChargeKind
 from deployments.billing.cost.rules.spans import OPEN, SpanEnd, from_epoch_second, to_epoch_second
 from deployments.lifecycle.version.selectors import find_job_spec
-from deployments.models import AllocationAttempt, Charge, Deployment
+from deployments.models import AllocationAttempt, Charge, Deployment, Part
 from deployments.monitoring.periods.rules.periods import (
     JobPeriods,
     Machine,
@@ -40,7 +41,8 @@ from deployments.monitoring.periods.rules.timeline import (
 )
 from deployments.rules.events import EventKind
 from deployments.rules.failures import Cause
-from deployments.rules.states import Desired
+from deployments.rules.states import Desired, PartState
+from node.peers.models import Peer
 from node.peers.selectors.names import SiteNames
 from node.workers.downtime import Downtime, list_downtimes
 
@@ -62,14 +64,15 @@ class _Records:
 def load_job_periods(deployment: Deployment, now: datetime, *, trim: bool = True) -> JobPeriods:
     """Return the periods of a job, from its submission to its end or to now. Other deployments have none.
 
-    Without `trim`, they go on to the deployment's `completed_at`, when this site learned of the end.
+    Without `trim`, they go on to the deployment's `completed_at`, when this site learned of the end, and a run on a
+    silent site goes on until that site counts as lost.
     """
     if find_job_spec(deployment) is None:
         return JobPeriods(())
     ended_at = _find_end_time(deployment) if trim else deployment.completed_at
     until = max(ended_at or now, deployment.created_at)
     events = _load_events(deployment)
-    local, lent = _load_local_records(deployment, until), _load_lent_records(deployment, until)
+    local, lent = _load_local_records(deployment, until), _load_lent_records(deployment, until, trim=trim)
     runs = [*_iter_pruned_runs(events, local.runs), *local.runs, *lent.runs]
     changes = [change for event in events for change in iter_reason_changes(event)]
     if deployment.reason_statement:  # a machine can go offline without a change of the status
@@ -99,10 +102,22 @@ def sum_run_times(keys: Collection[str], now: datetime) -> dict[str, float]:
             run = Period(PeriodState.RUNNING, start, end or completed_at or now, None)
             runs[key] += cut_out(run, _list_standstills(run, cause, downtimes[node_id]))
     spans = Charge.objects.filter(subject__in=keys, given=False, kind=ChargeKind.WORK).order_by()
-    for key, start_second, end_second in spans.values_list("subject", "start", "end"):
-        ended_at = now if end_second == OPEN else from_epoch_second(end_second)
+    for key, start_second, end_second, silent_since in spans.values_list(
+        "subject", "start", "end", _select_silence_start()
+    ):
+        ended_at = (silent_since or now) if end_second == OPEN else from_epoch_second(end_second)
         runs[key].append(Period(PeriodState.RUNNING, from_epoch_second(start_second), ended_at, None))
     return {key: _measure_union(job_runs) for key, job_runs in runs.items()}
+
+
+def _select_silence_start() -> Subquery:
+    """Select for a span when its site was last heard of, if that site has stopped reporting on the job."""
+    has_ended_agreement = Exists(
+        Peer.objects.filter(did=OuterRef("site"), agreement_ended_at__gte=OuterRef("heard_at"))
+    )
+    parts = Part.objects.filter(deployment=OuterRef("subject"), site=OuterRef("site"))
+    silent = parts.filter(~Q(left_at=None, lost_at=None) | Q(has_ended_agreement, state=PartState.ALLOCATED))
+    return Subquery(silent.values("heard_at")[:1])
 
 
 def _measure_union(runs: Iterable[Period]) -> float:
@@ -174,18 +189,23 @@ def _list_standstills(
     return standstills
 
 
-def _load_lent_records(deployment: Deployment, until: datetime) -> _Records:
+def _load_lent_records(deployment: Deployment, until: datetime, *, trim: bool) -> _Records:
     spans = Charge.objects.filter(subject=deployment.pk, given=False, kind=ChargeKind.WORK)
     records, site_names = _Records(), SiteNames()
-    for site, name, start, end, end_reason in spans.values_list(
-        "site", "machine_name", "start", "end", "end_reason"
+    for site, name, start, end, end_reason, silent_since in spans.values_list(
+        "site", "machine_name", "start", "end", "end_reason", _select_silence_start()
     ):
+        # The meter ends a span at the last contact once its site counts as lost, and leaves it open until then.
+        is_cut_off = trim and silent_since and not end_reason and end >= to_epoch_second(silent_since)
+        known_end = max(start, to_epoch_second(silent_since)) if is_cut_off and end == OPEN else end
         # The meter counts whole seconds, and their rest is no wait.
-        ended_at = until if end == OPEN or end >= to_epoch_second(until) else from_epoch_second(end)
+        ended_at = until if known_end >= to_epoch_second(until) else from_epoch_second(known_end)
         machine = Machine(name, site_names.name(site))
         records.runs.append(Period(PeriodState.RUNNING, from_epoch_second(start), ended_at, machine))
         if end_reason:
             records.changes.append(ReasonChange(ended_at, _SPAN_END_REASONS[end_reason], machines=(name,)))
+        elif is_cut_off:
+            records.changes.append(ReasonChange(ended_at, PeriodState.NO_CONTACT, machines=(name,)))
     return records
 
 

@@ -26,9 +26,14 @@ def print_periods(out: Output, job: answers.JobPeriods | None) -> None:
     if not (job and job["started_at"]):
         return
     unknown_s = job.get("unknown_s", 0.0)
-    ran, waited = format_time_span(job["running_s"]), format_time_span(job["waiting_s"] - unknown_s)
+    stopped_s = sum(period["seconds"] for period in job["periods"] if period["state"] == "stopped")
+    ran = format_time_span(job["running_s"])
+    waited = format_time_span(max(0.0, job["waiting_s"] - stopped_s - unknown_s))
+    stopped = f", stopped for {format_time_span(stopped_s)}" if stopped_s else ""
     unknown = f", unknown for {format_time_span(unknown_s)}" if unknown_s else ""
-    out.print_line(f"started {format_timestamp(job['started_at'])}; ran {ran}, waited {waited}{unknown}")
+    out.print_line(
+        f"started {format_timestamp(job['started_at'])}; ran {ran}, waited {waited}{stopped}{unknown}"
+    )
     totals: dict[tuple[str, str], float] = defaultdict(float)
     for period in job["periods"]:
         totals[format_machine_name(period), period["label"]] += period["seconds"]

@@ -37,6 +37,7 @@ _LABELS: Final = {
     PeriodState.QUEUED: "in the queue",
     PeriodState.WAITING: "starting or waiting",
 }
+_WAITING_STATES: Final = set(PeriodState) - {PeriodState.RUNNING, PeriodState.STOPPED, PeriodState.NO_CONTACT}
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,8 +101,13 @@ class JobPeriods:
 
     @property
     def waiting_s(self) -> float:
-        """For how long it is known not to have run."""
-        return sum(map(self.sum_seconds, set(PeriodState) - {PeriodState.RUNNING, PeriodState.NO_CONTACT}))
+        """For how long it was meant to run, and is known not to have run."""
+        return sum(map(self.sum_seconds, _WAITING_STATES))
+
+    @property
+    def stopped_s(self) -> float:
+        """For how long it had ended, before somebody started it again."""
+        return self.sum_seconds(PeriodState.STOPPED)
 
     @property
     def unknown_s(self) -> float:

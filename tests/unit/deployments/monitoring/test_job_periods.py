@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 from django.utils import timezone
@@ -10,14 +12,20 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from deployments.billing.cost.rules.spans import to_epoch_second
 from deployments.engine.advance import deployment_advance
+from deployments.engine.desired_state import start_ended_deployment
 from deployments.lifecycle.allocation.rules.assignments import ExecutionEnd
 from deployments.lifecycle.allocation.services.reports import record_allocation_end
 from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat, record_lost_nodes
-from deployments.models import AllocationAttempt
+from deployments.models import AllocationAttempt, Part
 from deployments.monitoring.periods import selectors
 from deployments.monitoring.periods.api import JobPeriodsSerializer
-from deployments.monitoring.periods.selectors import load_job_periods
+from deployments.monitoring.periods.selectors import load_job_periods, sum_run_times
+from deployments.remote.goodbye.services import record_goodbye
 from deployments.rules.failures import Cause
+from dmsweb.cli.common.output import Output
+from dmsweb.cli.deployment.periods import print_periods
+from node.models import Peer
+from node.peers.services.peers import record_agreement_state
 from tests.support.deployments import factories
 from tests.support.deployments.billing import DAY, HOUR, machine
 from tests.support.deployments.fake_provider import again, deliver_report, start_remote_deployment
@@ -157,3 +165,37 @@ def test_silent_lender_leaves_the_time_unknown_until_it_reports_that_the_job_ran
 
     report_spans(there, lent_job, [(0, None)])
     assert list_hours(lent_job) == [("running", 8)]
+
+
+@pytest.mark.parametrize("silence", ["shutdown", "end of the agreement"])
+def test_run_counts_only_until_the_last_contact_and_no_wait_follows(machine, there, lent_job, silence):
+    machine.passes(2 * HOUR)
+    report_spans(there, lent_job, [(0, None)])
+    machine.passes(HOUR)
+    if silence == "shutdown":
+        record_goodbye(there.other.did, timezone.now())
+    else:
+        record_agreement_state(Peer.objects.get(did=there.other.did), has_ended=True)
+    machine.passes(HOUR)
+
+    assert list_hours(lent_job) == [("running", 2), ("no_contact", 2)]
+    assert round(sum_run_times([lent_job.pk], timezone.now())[lent_job.pk] / HOUR) == 2
+
+    switch_off(machine, there, HOUR)
+    assert Part.objects.get().lost_at
+    assert list_hours(lent_job) == [("running", 2), ("no_contact", 3)]
+
+
+def test_time_between_an_end_and_the_next_start_is_no_wait(machine, own_job):
+    factories.report_ended(own_job.allocations.get(), "exit_code", 1)
+    deployment_advance(own_job.pk)
+    machine.passes(3 * HOUR)
+    start_ended_deployment(own_job.pk, actor="", name="bob", now=timezone.now())
+    job = load_job_periods(again(own_job), timezone.now())
+    assert (round(job.waiting_s / HOUR), round(job.stopped_s / HOUR)) == (0, 3)
+
+    document = JobPeriodsSerializer(job).data
+    assert round(document["waiting_s"] / HOUR) == 3
+    out = Mock(spec=Output)
+    print_periods(out, document)
+    assert re.search(r"waited [\d.]+ m?s, stopped for 3 h", out.print_line.call_args.args[0])

@@ -86,7 +86,7 @@ def test_gap_between_two_runs_gets_its_reasons_from_the_events(events, gap):
     job = build([make_run(0, 2), make_run(8, 10)], *events)
 
     assert list_ends(job) == [("running", 2), *gap, ("running", 10)]
-    assert (job.running_s, job.waiting_s + job.unknown_s) == (4 * 3600, 6 * 3600)
+    assert (job.running_s, job.waiting_s + job.stopped_s + job.unknown_s) == (4 * 3600, 6 * 3600)
 
 
 def test_write_off_that_is_recorded_after_the_end_explains_the_last_gap():
