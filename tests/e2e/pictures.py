@@ -17,9 +17,9 @@ from tempfile import TemporaryDirectory
 from playwright.sync_api import Browser, expect
 
 from dmsweb.client import Client
-from tests.e2e import test_comparison
 from tests.e2e.browser import Visitor, log_in, open_window, run_chromium, unfold_form
 from tests.support.home import HOME
+from tests.support.live import sweep
 from tests.support.live.operations import remove_all_work
 from tests.support.live.result_copies import IMAGE
 from tests.support.require import ROOT
@@ -77,13 +77,13 @@ def compare_runs(admin: Visitor, lab: Site, folder: Path) -> None:
     """Run the sweep of the comparison's test to its end, and show its curves."""
     with TemporaryDirectory() as project, Client(home=lab.home) as client:
         # The script waits for that file after half of its steps.
-        Path(project, "train.sh").write_text(f"touch /tmp/finish{test_comparison.TRAINING}")
-        grid = {"LR": test_comparison.RATES}
-        sweep = client.run(
+        Path(project, "train.sh").write_text(f"touch /tmp/finish{sweep.TRAINING}")
+        grid = {"LR": sweep.RATES}
+        array = client.run(
             IMAGE, ["sh", "train.sh"], grid=grid, name="rates", upload=project, results="out", cpu=0.2
         )
-        sweep.wait()
-    page = admin.open(f"/deployments/compare/?run={sweep.id}")
+        array.wait()
+    page = admin.open(f"/deployments/compare/?run={array.id}")
     expect(page.get_by_role("region", name="Best run")).to_contain_text("0.807", timeout=60_000)
     expect(page.locator(".comparison-notes")).to_have_count(0, timeout=60_000)
     expect(page.get_by_role("img", name="val_accuracy of 4 runs by step").locator("canvas")).to_be_visible()
