@@ -1,8 +1,8 @@
 """Command lines of Docker's and Compose's getting-started pages, with `dms` in place of `docker`.
 
-Each does the same, or names the command that does. Only images, public ports and ids differ from those pages, which
-are "What is Docker?", "Docker concepts", the workshop and Compose's quickstart in the repository docker/docs. A line
-that they do not have ends with `# more`.
+Each does the same, or names the command that does. Only images, public ports, ids and the plural `volumes` differ from
+those pages, which are "What is Docker?", "Docker concepts", the workshop and Compose's quickstart in the repository
+docker/docs. A line that they do not have ends with `# more`.
 """
 
 from __future__ import annotations
@@ -200,7 +200,7 @@ def test_options_override_the_defaults_of_an_image(typed: Shell, folder: Path) -
 
 def test_volume_is_created_on_first_use_and_can_be_inspected(typed: Shell) -> None:
     typed("docker run --rm -v todo-db:/etc/todos alpine touch /etc/todos/todo.db  # more")
-    assert re.search(r"volume: +todo-db\n", typed("docker volume inspect todo-db"))
+    assert re.search(r"volume: +todo-db\n", typed("docker volumes inspect todo-db"))
 
 
 def test_run_with_a_terminal_gives_a_shell_and_its_exit_code(typed: Shell) -> None:
@@ -230,7 +230,7 @@ def test_compose_commands_bring_a_project_up_and_down(typed: Shell, folder: Path
     assert "Running" in typed("docker compose up -d --build")
     assert "REDIS_HOST=redis" in typed("docker compose exec web env")
     assert typed("docker compose run --rm web sh -c 'echo $REDIS_HOST'  # more") == "redis\n"
-    assert "data" in typed("docker volume ls  # more")
+    assert "data" in typed("docker volumes ls  # more")
     with typed.in_terminal("docker compose up") as following:
         following.until("serving")
         following.type("\x03")
@@ -239,12 +239,13 @@ def test_compose_commands_bring_a_project_up_and_down(typed: Shell, folder: Path
     assert "2 ended" in typed("docker compose ps  # more")
     assert re.search("composetest +Stopped", typed("docker compose ls  # more"))
     assert "is deleted" in typed("docker compose down")
-    assert "composetest_data" in typed("docker volume ls  # more")
+    assert "composetest_data" in typed("docker volumes ls  # more")
     typed("docker compose up -d")
     assert "composetest_data" in typed("docker compose down --volumes")
-    assert "composetest" not in typed("docker volume ls  # more")
+    assert "composetest" not in typed("docker volumes ls  # more")
 
 
 def test_a_volume_can_be_made_before_its_first_use(typed: Shell) -> None:
-    typed("docker volume create hello")
-    assert "hello" in typed("docker volume ls")
+    assert "did you mean volumes?" in typed("docker volume create hello", code=2)
+    typed("docker volumes create hello")
+    assert "hello" in typed("docker volumes ls")
