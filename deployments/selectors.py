@@ -43,6 +43,7 @@ from deployments.spec.ensemble.problems import Problem
 from deployments.spec.ensemble.replica_expansion import list_shared_writer_warnings
 from deployments.spec.ensemble.standby import list_standby_data_warnings
 from deployments.spec.formats.answers import GivenPort
+from node.actors.registry import REGISTRY
 from node.machine.rules.instances import FIRST_ROUND
 from node.machine.rules.resources import Resources, sum_resource_amounts
 
@@ -278,6 +279,12 @@ def get_allocation(identity: Identity, key: str, name: str, to: str, *, replaced
     return get_allocation_by_name(deployment_get(identity, key, to), name, replaced=replaced)
 
 
+def level_covers_behavior(level: Level, path: str) -> bool:
+    """Say whether the level includes the behavior `path`, whose declaration names the lowest one that does."""
+    declared, levels = REGISTRY.get(path), list(Level)
+    return declared is not None and declared.share in levels[: levels.index(level) + 1]
+
+
 def describe_access_denial(identity: Identity, deployment: Deployment, path: str) -> str:
     """Return why `identity` may not invoke `path` on a deployment that it sees, empty when it may."""
     if deployment.owner_id == identity.pk or can_see_all_deployments(identity):
@@ -285,7 +292,7 @@ def describe_access_denial(identity: Identity, deployment: Deployment, path: str
     level = load_share_levels(identity).get(deployment.pk)
     if deployment.team_id is None and level is None:
         return f"{deployment.owner} does not share it"
-    if level is not None and level.covers(path):
+    if level is not None and level_covers_behavior(level, path):
         return ""
     if deployment.team_id is None or (
         level is not None and deployment.team_id not in list_team_ids(identity)
@@ -539,6 +546,6 @@ def describe_team_share_denial(identity: Identity, deployment: Deployment, path:
     """Return why the share with a team, or the identity's role in it, does not allow `path`; empty if both do."""
     if deployment.team_id is None:
         return f"{deployment.owner} shares it with no team"
-    if not Level(deployment.team_level).covers(path):
+    if not level_covers_behavior(Level(deployment.team_level), path):
         return f"{deployment.owner} shares it so that the team may only {deployment.team_level} it"
     return describe_team_denial(identity, deployment.team_id, path)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from enum import StrEnum
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from capabilities.rules.product import DMS
 from deployments.rules.limit_hints import (
@@ -20,9 +20,13 @@ from deployments.rules.limit_hints import (
     suggest_size,
 )
 from deployments.rules.reasons import ReasonLine, fill_reason_fields
-from deployments.spec.ensemble.model import LIMIT, ResourceSpec
+from deployments.spec.ensemble.choices import LIMIT
 from node.machine.rules.quantities import format_byte_size
 from node.pages.rules.formats import format_time_span
+
+if TYPE_CHECKING:
+    # `show` loads this module, and would start slowly with the parser of ensembles.
+    from deployments.spec.ensemble.model import ResourceSpec
 
 
 class Cause(StrEnum):
@@ -264,7 +268,7 @@ def build_failure_reason(
             "check": cause or "failed",
             "message": detail or cause or "failed",
             "needed": needed,
-            "available": _describe_available(cause, exit_code, resources or ResourceSpec()),
+            "available": _describe_available(cause, exit_code, resources),
             "hint": hint,
         }
     )
@@ -306,8 +310,8 @@ def _build_size_hint(cause: str, resources: ResourceSpec, deployment: str, serie
     )
 
 
-def _describe_available(cause: str, exit_code: int | None, resources: ResourceSpec) -> str:
+def _describe_available(cause: str, exit_code: int | None, resources: ResourceSpec | None) -> str:
     if cause in (Cause.OOM_KILLED, Cause.DISK_LIMIT):
-        limit_bytes = _find_fixed_limit(cause, resources)
+        limit_bytes = _find_fixed_limit(cause, resources) if resources else None
         return f"a limit of {format_byte_size(limit_bytes)}" if limit_bytes else "its limit"
     return f"exit code {exit_code}" if exit_code is not None else describe_cause(cause) or "failed"

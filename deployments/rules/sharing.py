@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from node.actors.registry import REGISTRY
-
 
 class Level(StrEnum):
     """The rights of a person or a team in a deployment that is shared with them."""
@@ -18,11 +16,6 @@ class Level(StrEnum):
     def words(self) -> str:
         """The name of the level in menus."""
         return LEVEL_LABELS[self]
-
-    def covers(self, path: str) -> bool:
-        """Say whether the level includes the behavior `path`, whose declaration names the lowest one that does."""
-        declared, levels = REGISTRY.get(path), list(Level)
-        return declared is not None and declared.share in levels[: levels.index(self) + 1]
 
 
 LEVEL_LABELS = {

@@ -101,7 +101,11 @@ def list_entry_modules() -> list[str]:
     targets += [target for noun in NOUNS.values() for target in (noun.own, noun.listing) if target]
     commands = {f"dmsweb.cli.{target.partition(':')[0]}" for target in targets}
     api = {f"dmsweb.client.{file.stem}" for file in (PACKAGE_FOLDER / "client").glob("[a-z]*.py")}
-    return sorted({"dmsweb.__main__", "dmsweb.cli.main", *commands, *api})
+    # `show` finds these by their folder, so no import leads to all of them.
+    statements = {
+        f"deployments.statements.{file.stem}" for file in ROOT.glob("deployments/statements/[a-z]*.py")
+    }
+    return sorted({"dmsweb.__main__", "dmsweb.cli.main", *commands, *api, *statements})
 
 
 def list_client_modules() -> list[str]:

@@ -8,13 +8,16 @@ has `no-new-privileges`, so that no program gains rights by its setuid bit or it
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from capabilities.rules.product import DMS
-from deployments.spec.ensemble.model import AllocationSpec
 from deployments.spec.ensemble.problems import Problem
 from deployments.spec.formats.answers import RIGHTS_PATH
 from node.allowance.rules import DEFAULT_RIGHTS, EVERYBODY, AllowanceHint
+
+if TYPE_CHECKING:
+    # `show` loads this module, and would start slowly with the parser of ensembles.
+    from deployments.spec.ensemble.model import AllocationSpec
 
 DROPPED_CAPABILITIES: Final = ("AUDIT_WRITE", "MKNOD", "NET_RAW", "SYS_CHROOT")
 RESTRICTIONS_TEXT: Final = (

@@ -130,6 +130,18 @@ def format_service_urls(session: Session, rows: Iterable[answers.Allocation]) ->
     ]
 
 
+def print_timeline(out: Output, events: list[answers.Event], *, is_single_job: bool) -> None:
+    """Print the events. Those of a job with one container are in the words of its page."""
+    if is_single_job:
+        # It loads all statements, which would slow every other use of this module.
+        from dmsweb.cli.deployment.timeline import describe_received_job_events
+
+        lines = describe_received_job_events(events)
+    else:
+        lines = [(event["at"], event["text"]) for event in events]
+    out.print_table(build_table(["when", "event"], [[format_timestamp(at), text] for at, text in lines]))
+
+
 def print_parts_table(out: Output, parts: list[answers.Share], *, is_single_job: bool) -> None:
     """Print which ensemble nodes each other site runs, and the state of each job. Print nothing without any."""
     rows = [
@@ -232,9 +244,6 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
         print_metrics(out, document.get("metrics"))
         print_periods(out, periods)
         print_parts_table(out, document["shares"], is_single_job=is_single_job)
-        # It loads all statements, which would slow every command that shares this module.
-        from dmsweb.cli.deployment.timeline import print_timeline
-
         print_timeline(out, document["events"], is_single_job=is_single_job)
 
     session.show({**document, "periods": periods} if periods else document, render)

@@ -113,6 +113,19 @@ with open_regular_file(os.open("data", os.O_RDONLY), b"file") as handle:
     assert run_python(site_packages, tmp_path, code).stdout == f"content {tmp_path}\n"
 
 
+def test_client_loads_every_statement_of_a_timeline_without_slow_libraries(site_packages, tmp_path):
+    code = """import sys
+from dmsweb.cli.deployment.timeline import describe_received_job_events
+describe_received_job_events([])
+print(*sys.modules)"""
+    result = run_python(site_packages, tmp_path, code)
+    assert result.returncode == 0, result.stderr
+    loaded = set(result.stdout.split())
+    files = ROOT.glob("deployments/statements/[a-z]*.py")
+    assert {f"dmsweb._bundled.deployments.statements.{file.stem}" for file in files} - loaded == set()
+    assert loaded & {"pydantic", "yaml"} == set()
+
+
 def test_pth_file_contains_no_code(site_packages):
     assert (site_packages / "dmsweb_client.pth").read_text() == "dmsweb_client\n"
 

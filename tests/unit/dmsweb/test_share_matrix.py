@@ -17,6 +17,7 @@ from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Secret, VmImage
 from deployments.rules.sharing import Level
+from deployments.selectors import level_covers_behavior
 from node.actors.registry import REGISTRY
 from node.models import Node, Volume
 from node.volume.person_keys import append_person_key
@@ -149,4 +150,6 @@ def test_share_matrix_names_only_existing_behaviors_and_routes() -> None:
 
 def test_new_behavior_is_in_no_share_level_by_default() -> None:
     below = [f"{path}/new" for path in {entry.path for entry in REGISTRY if entry.share}]
-    assert [path for path in ("/dms/node/new", *below) for level in Level if level.covers(path)] == []
+    assert [
+        path for path in ("/dms/node/new", *below) for level in Level if level_covers_behavior(level, path)
+    ] == []
