@@ -85,7 +85,7 @@ def test_a_client_reaches_a_server_by_its_name(site: Site) -> None:
 
 
 def test_refused_run_on_a_lone_site_suggests_joining_a_friend(site: Site) -> None:
-    done = site.cli("run", "--rm", "--gpu", "99", "dms.local/base:1", "true", check=False)
+    done = site.cli("run", "--rm", "--gpu", "64", "dms.local/base:1", "true", check=False)
     assert done.returncode != 0
     assert "no machine fits" in done.stderr and "machines join LINK" in done.stderr
 
