@@ -162,7 +162,7 @@ def changes_and_goes_back(shop: Shop, registries: Sequence[Registry], lister: Si
     shop.push("2")
     shop.write("config/mine", "2")
     shop.web = {}
-    replaced, said = shop.apply("--pull")
+    replaced, said = shop.apply("--pull", "--yes")
     assert (
         replaced == {"web", "built"} and "KEY has a new value" in said and f"{shop.image} has moved" in said
     )
@@ -173,7 +173,7 @@ def changes_and_goes_back(shop: Shop, registries: Sequence[Registry], lister: Si
     for one in registries:
         one.kill()
     assert "cannot find out whether" in shop.apply("--pull", code=1)[1]
-    assert shop.do("rollback", shop.name, "--to", "1")[0] == {"web", "built"}
+    assert shop.do("rollback", shop.name, "--to", "1", "--yes")[0] == {"web", "built"}
     assert [shop.inside(name, "echo $RELEASE") for name in ("web", "built")] == ["1", "1"]
     assert shop.inside("web", "cd /config; grep . *").split() == [
         "both:1",

@@ -130,7 +130,7 @@ def image_built_again(side):
         for word in ("first", "second"):
             dockerfile = f"FROM dms.local/base:1\nENV WORD={word}".encode()
             list(side.engine.build(fileobj=io.BytesIO(dockerfile), tag=name, rm=True))
-            side.run("up", "-d")
+            side.run("up", "-d", "--yes")  # the site asks before an unchanged service loses its files
             yield side.inside("web", "echo $WORD")
         yield side.say("port", "web", "80")[0]
     finally:
