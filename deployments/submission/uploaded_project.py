@@ -26,6 +26,8 @@ class ProjectExecution:
 
 def require_upload(owner: Identity, digest: str) -> None:
     """Raise Refusal unless the person has this upload."""
+    if not digest:
+        raise Refusal("files_missing", "no folder has arrived", status=409, hint="choose the folder")
     if not (is_digest(digest) and get_upload_store(owner).has_bundle(digest)):
         raise Refusal(
             "files_missing", "the site does not have this folder", status=409, hint="choose it again"

@@ -13,6 +13,8 @@ const state = document.getElementById("folder-state");
 const area = document.getElementById("source");
 const field = document.getElementById("field-folder");
 const form = zone.closest("form");
+// A button that can do nothing without a folder.
+const folderSubmit = document.getElementById("folder-submit");
 const [command, image, grid, scripts] = ["field-command", "field-image", "array-grid", "script"].map((id) => document.getElementById(id));
 const encoder = new TextEncoder();
 // The chosen folder. Its command decides with it what travels, so a new command selects the files again.
@@ -226,6 +228,7 @@ async function uploadFolder(folder) {
 
 function finishUploads() {
   zone.removeAttribute("aria-busy");
+  if (folderSubmit) folderSubmit.disabled = !field.value;
   const submit = postponedSubmit;
   postponedSubmit = null;
   if (submit) form.requestSubmit(submit.submitter);
@@ -234,6 +237,7 @@ function finishUploads() {
 // One upload runs at a time, so the last one has the last command.
 function enqueueUpload() {
   zone.setAttribute("aria-busy", "true");
+  if (folderSubmit) folderSubmit.disabled = false;
   unfinished += 1;
   uploads = uploads.then(async () => {
     const folder = chosen;
@@ -269,7 +273,7 @@ async function walk(entry, steps, found) {
   }
 }
 
-input.addEventListener("change", () => {
+function readChosenFolder() {
   const files = [...input.files];
   if (!files.length) return;
   const found = new Map([["", { steps: [] }]]);
@@ -283,7 +287,10 @@ input.addEventListener("change", () => {
   const name = files[0].webkitRelativePath.split("/")[0];
   input.value = "";
   travel(name, [...found.values()]);
-});
+}
+input.addEventListener("change", readChosenFolder);
+// The page can be used before this script has arrived.
+readChosenFolder();
 for (const kind of ["dragover", "dragleave", "drop"]) {
   zone.addEventListener(kind, (event) => {
     event.preventDefault();
@@ -294,7 +301,16 @@ zone.addEventListener("drop", async (event) => {
   const entry = event.dataTransfer.items[0]?.webkitGetAsEntry();
   if (!entry?.isDirectory) { say("drop one folder", true); return; }
   const found = [];
-  await walk(entry, [], found);
+  zone.setAttribute("aria-busy", "true");
+  say("reading the folder");
+  try {
+    await walk(entry, [], found);
+  } catch (fault) {
+    say(`not uploaded: ${fault.message}`, true);
+    postponedSubmit = null;
+    if (!unfinished) finishUploads();
+    return;
+  }
   travel(entry.name, found);
 });
 

@@ -90,6 +90,7 @@ def test_project_runs_fails_and_continues_with_corrected_files(window: Visitor, 
 
     (folder / "train.py").write_text(train)
     page.get_by_role("link", name="Continue with corrected files").click()
+    expect(page.get_by_role("button", name="Continue", exact=True)).to_be_disabled()
     page.set_input_files("#folder-input", folder)
     expect(page.locator("#folder-state")).to_contain_text("stayed at home: data/private.")
     assert window.violations() == []

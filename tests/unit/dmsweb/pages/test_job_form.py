@@ -235,7 +235,9 @@ def test_failed_job_continues_with_corrected_files_and_its_results(bob, people, 
 
     other = store_folder(people, tmp_path / "other", {"a.py": ""})
     assert "the folder has no train.py" in bob.post(address, {"folder": other}).text
-    assert "does not have this folder" in bob.post(address, {"folder": ""}).text
+    assert 'id="folder-submit" disabled' in bob.get(address).text
+    assert "no folder has arrived" in bob.post(address, {"folder": ""}).text
+    assert "does not have this folder" in bob.post(address, {"folder": "not a digest"}).text
     fixed = store_folder(people, tmp_path / "fixed", {"train.py": "", "pyproject.toml": PACKAGES})
     assert bob.post(address, {"folder": fixed, "base": 1}).status_code == 302
     deployment_advance(job.pk)
