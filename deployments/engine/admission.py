@@ -107,7 +107,8 @@ def admit_new_instances(
         add_version_if_changed(deployment, ensemble, author=invoker.did)
     deployment.attempt, deployment.predecessors = held[0].round, predecessors
     deployment.demand, deployment.only_tasks = demand.document(), ensemble.only_tasks
-    deployment.save(update_fields=["attempt", "predecessors", "demand", "only_tasks"])
+    deployment.metadata = dict(ensemble.metadata)  # another version may have another commit
+    deployment.save(update_fields=["attempt", "predecessors", "demand", "only_tasks", "metadata"])
     # Keep all allocations in the ensemble, because start levels also depend on those that already run.
     placed = replace(ensemble, nodes=new_part.nodes)
     attempts = {instance.name: instance.attempts for instance in held}

@@ -82,3 +82,11 @@ def test_only_hours_used_by_other_sites_count_as_lent(guest: FakeOrchestrator) -
     by_day, by_site = sum_lent_core_hours(now, 3)
     assert by_day == {date(2026, 3, 8): 2, date(2026, 3, 9): 0, date(2026, 3, 10): 2}
     assert by_site == {"orchestrator": 4}
+
+
+def test_lender_shows_the_commit_of_the_version_that_it_runs(guest: FakeOrchestrator) -> None:
+    guest.tree["metadata"] = {"git_commit": "a" * 40, "git_changes": "false"}
+    guest.run("one")
+    guest.tree["metadata"]["git_changes"] = "true"
+    guest.run("two", number=2)
+    assert guest.job.metadata["git_changes"] == "true"
