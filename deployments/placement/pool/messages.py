@@ -75,6 +75,11 @@ class PoolSite(Message):
         return describe_connection(self.path, self.rtt_ms)
 
     @property
+    def declines_all_work(self) -> bool:
+        """Whether it has machines, and none of them takes work from this site."""
+        return {machine.state for machine in self.machines} == {"declines"}
+
+    @property
     def silent_state(self) -> str:
         """The word for the site while it does not answer."""
         return "offline" if self.offline else "unreachable"

@@ -6,6 +6,7 @@ import time
 from collections import defaultdict
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Any
 
 import pytest
@@ -19,7 +20,7 @@ from capabilities.selectors import CONTEXT
 from deployments.engine import sweeps
 from deployments.engine.advance import deployment_advance
 from deployments.models import AcceptedSite, BidRequest, Deployment, Part
-from deployments.placement.bids.rules.signed import BidTerms, sign_bid
+from deployments.placement.bids.rules.signed import BidTerms, sign_bid, sign_refusal
 from deployments.placement.bids.services import rounds
 from deployments.remote.messages import JobState
 from deployments.remote.services.provider_messages import receive_job_report
@@ -79,6 +80,7 @@ class FakeProvider:
     price: str = ""
     coordinates: Coordinates | None = None
     refuses: dict[str, Refusal] = field(default_factory=dict)
+    declines: list[dict[str, str]] = field(default_factory=list)  # its reasons not to bid
     status: str = "Provisioning"
     states: dict[str, str] = field(default_factory=lambda: {"one": "running"})
     lapsed: bool = False  # its lease was over
@@ -139,8 +141,11 @@ class FakeProvider:
             router=self.router,
             **self.terms,
         )
+        sign = (
+            partial(sign_refusal, reasons=self.declines) if self.declines else partial(sign_bid, terms=terms)
+        )
         return [
-            sign_bid(
+            sign(
                 self.other.key,
                 ensemble_id=asked["ID"],
                 ensemble_node=item["V1"]["NodeID"],
@@ -148,7 +153,6 @@ class FakeProvider:
                 peer=self.peer_id,
                 did=self.other.did,
                 location={"continent": "Asia"},
-                terms=terms,
             )
             for item in asked["Request"]
         ]

@@ -59,6 +59,12 @@ def test_a_site_that_stops_answering_keeps_its_figures_but_takes_no_work(browser
     assert "Figures of" in page.text and f"?on={there.peer_id}" not in page.text
 
 
+def test_site_whose_machines_take_no_work_is_not_said_to_lend(browser, there):
+    there.declines = [{"check": "onboarding", "message": "machine is not offered"}]
+    page = browser.get("/nodes/?ask").text
+    assert "Lends you nothing at present" in page and "Lends to you" not in page
+
+
 def test_filters_hide_machines_and_invalid_filters_are_ignored(browser):
     assert not any(site.did for site in sites(browser, "?ask&no_charge=1"))
     assert sites(browser, "?gpu=1") == sites(browser, "?cores=9999") == []

@@ -10,7 +10,7 @@ from django.utils import timezone
 from deployments.engine.advance import deployment_advance
 from deployments.models import AcceptedSite, Deployment, LendingPause, OwnMachinesRule, UsageHour
 from node.actors.invocation import invoke
-from node.models import Peer
+from node.models import Onboarding, Peer
 from tests.support.deployments import factories
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -24,6 +24,14 @@ def test_lending_shows_the_work_of_other_sites_against_the_offer(people, guest):
     assert "0.5 of 2 lent · 0.5 yours" in page
     assert "of-bob" not in page
     assert people.client("bob").get("/lending/").status_code == 403
+
+
+def test_site_without_an_offered_machine_does_not_claim_to_lend(people, guest):
+    browser = people.client("alice")
+    assert "You lend to" in browser.get("/lending/").text
+    Onboarding.objects.all().delete()
+    page = browser.get("/lending/").text
+    assert "Once you offer a machine" in page and "You lend to" not in page
 
 
 def test_lending_draws_a_column_for_each_day_with_work(people, guest):
