@@ -93,8 +93,9 @@ def compare_runs(
     if request.sort and columns and not (sort or is_reading):
         raise build_unknown_metric_refusal(request.sort, columns)
     differences = keep_differences(load_parameters(identity, selected.jobs))
-    if all(job.is_array_task for job in selected.jobs):
-        differences = drop_repeated_parameters(differences)
+    differences = drop_repeated_parameters(
+        differences, {job.pk for job in selected.jobs if job.is_array_task}
+    )
     runs = rank_runs(_build_runs(selected, differences, summaries, columns), sort)
     curves_by_run = loader.load_curves([run.id for run in runs[:curves]])
     runs[:curves] = [replace(run, curves=curves_by_run[run.id]) for run in runs[:curves]]

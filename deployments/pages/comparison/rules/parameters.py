@@ -5,7 +5,7 @@ from __future__ import annotations
 import posixpath
 import re
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -84,13 +84,27 @@ def keep_differences(parameters_by_run: Mapping[str, Mapping[str, str]]) -> dict
     }
 
 
-def drop_repeated_parameters(parameters_by_run: Mapping[str, Mapping[str, str]]) -> dict[str, dict[str, str]]:
-    """Return the parameters without those that only repeat an earlier one, as `--lr '{RATE}'` does in a sweep."""
-    names_by_values: dict[tuple[str | None, ...], str] = {}
-    for name in list_parameter_names(parameters_by_run):
-        names_by_values.setdefault(tuple(values.get(name) for values in parameters_by_run.values()), name)
+def drop_repeated_parameters(
+    parameters_by_run: Mapping[str, Mapping[str, str]], array_tasks: Collection[str]
+) -> dict[str, dict[str, str]]:
+    """Return the parameters without those that only repeat another, as `--lr '{RATE}'` does in a sweep.
+
+    A parameter stays if a run has it that is not among `array_tasks`, because there equal values are a coincidence.
+    """
+    names = list_parameter_names(parameters_by_run)
+    for name in names[::-1]:
+        values = {
+            run: parameters[name] for run, parameters in parameters_by_run.items() if name in parameters
+        }
+        is_repeated = any(
+            all(parameters_by_run[run].get(other) == value for run, value in values.items())
+            for other in names
+            if other != name
+        )
+        if is_repeated and all(run in array_tasks for run in values):
+            names.remove(name)
     return {
-        run: {name: parameters[name] for name in names_by_values.values() if name in parameters}
+        run: {name: parameters[name] for name in names if name in parameters}
         for run, parameters in parameters_by_run.items()
     }
 

@@ -17,7 +17,11 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, AllocationAttempt, MetricsSummary, ResultsVersion
 from deployments.pages.comparison import summaries
 from deployments.pages.comparison.rules.goals import choose_default_metric, guess_goal
-from deployments.pages.comparison.rules.parameters import keep_differences, list_parameters
+from deployments.pages.comparison.rules.parameters import (
+    drop_repeated_parameters,
+    keep_differences,
+    list_parameters,
+)
 from deployments.spec.ensemble.workload.model import Workload
 from dmsweb.cli.deployment.overview import build_deployment_cells
 from node.workers.downtime import record_downtime
@@ -304,3 +308,13 @@ def test_parameter_with_a_hidden_value_still_counts_as_a_difference(people):
     for key in ("cats", "dogs"):
         run_job(people, "", "--label_key", key, "--api_key", "same")
     assert [run["parameters"] for run in compare(people, "train")["runs"]] == [{"label_key": "***"}] * 2
+
+
+@pytest.mark.parametrize(
+    ("other_run", "names"),
+    [({}, ["LR"]), ({"lr": "0.2"}, ["lr"]), ({"LR": "0.2", "lr": "0.2"}, ["LR", "lr"])],
+)
+def test_value_of_a_sweep_has_one_column_also_beside_other_runs(other_run, names):
+    tasks = {rate: {"LR": rate, "lr": rate} for rate in ("0.1", "0.3")}
+    parameters = drop_repeated_parameters(tasks | {"other": other_run}, tasks)
+    assert (parameters["0.3"], parameters["other"]) == (dict.fromkeys(names, "0.3"), other_run)
