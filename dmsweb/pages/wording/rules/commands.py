@@ -135,7 +135,7 @@ _OPTIONS: Final = (
     (re.compile(r"--after-end(?= waits)"), "“Start also if they have not succeeded”"),
     (re.compile(r" \(--deadline\)"), ""),
     (re.compile(r"to run: (?=(?:\./)?dms (?:machines )?allow\b)"), "to allow it on "),
-    (re.compile(r"; --cpu, --ram and --disk set other amounts"), ", or other amounts"),
+    (re.compile(r"offers half of (its cores and memory); --cpu, [^;]* amounts"), r"lets you offer \1"),
 )
 # A command ends where the sentence goes on.
 _GOES_ON: Final = (

@@ -14,6 +14,7 @@ from dmsweb.cli.help.table import spell_command, strip_noun
 from dmsweb.pages.wording.rendering import render_hint_html, render_hint_text
 from dmsweb.pages.wording.rules.capitals import capitalize_unless_name
 from dmsweb.pages.wording.rules.commands import PAGES, HintCommand, split_hint_commands
+from node.machine.rules.ledger import build_not_onboarded_refusal
 from tests.support.web.hints import HOLE, SOURCE_PACKAGES, find_command_fault, list_user_texts
 
 pytestmark = pytest.mark.slow
@@ -35,6 +36,7 @@ def anything(path: str, deployment: str) -> bool:
         ("set it: dms secrets set KEY.", 'set it: <a href="/secrets/">Secrets</a>.'),
         ("ask for a new one: ./dms machines invite at that site", "ask for a new one: the page Sites at that site"),
         ("start the site: ./dms up", "start the site: <code>./dms up</code>"),
+        (build_not_onboarded_refusal().hint, '<a href="/nodes/">Machines</a> lets you offer its cores and memory'),
         ("deploy with --queue", "deploy with “Wait in the queue”"),
         ("the image dms.local/base:1 of dms itself", "the image dms.local/base:1 of dms itself"),
         ("<b> is no name: ./dms up <i>", "&lt;b&gt; is no name: <code>./dms up &lt;i&gt;</code>"),
