@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from capabilities.rules.product import DMS
-from deployments.rules.failures import Cause, describe_cause
+from deployments.rules.failures import Cause, describe_cause, find_image_offer_hint
 from dmsweb.cli.common.session import Session
 from dmsweb.client import answers
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden
@@ -28,6 +28,8 @@ def explain_local_image(
         spec = deployment["ensemble"]["V1"]["allocations"].get(allocation["name"], {})
         execution = spec.get("execution", {}).get("params", {})
         image = execution.get("image")
+        if offer := find_image_offer_hint(allocation["reason"], allocation["detail"]):
+            return f"{allocation['node']} has the image {image}, but does not offer it to guests: {offer}"
         # With these options, the pull fails also on a machine that has the image.
         if not image or execution.get("pull_policy") == "always" or execution.keys() & {"build", "platform"}:
             continue
