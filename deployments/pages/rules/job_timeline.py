@@ -8,11 +8,14 @@ from typing import Any, Final
 
 from capabilities.rules.statements import Statement
 from deployments.pages.rules.repetitions import Event, drop_repeated_events
-from deployments.statements import attempts, pauses, placement, requests, status
+from deployments.rules.failures import WRITTEN_OFF, Cause
+from deployments.statements import absences, attempts, pauses, placement, replacement, requests, status
+from deployments.statements.failures import EndCause, EndedWithAgreement
 from deployments.statements.lists import format_names
 from deployments.statements.results import ResultsStored
 from deployments.statements.service_notices import ServiceNotice
 from node.machine.rules.quantities import format_byte_size
+from node.pages.rules.formats import format_time_span
 
 JOB: Final = "the job"
 # Steps that only matter between several services or machines. The lines around them say what has come of them.
@@ -26,14 +29,31 @@ _INNER_STEPS: Final = (
     status.SomeServicesFailed,
     status.Starting,
 )
+# After these ends there is nothing left to stop, and an earlier line has given the cause.
+_ALREADY_ENDED: Final = (Cause.STOPPED_THERE, *WRITTEN_OFF)
+# The progress that another site reports for a start that this site has asked for.
+_REQUESTED_RESTART: Final = f"restarting: {requests.AskedForBy('')}"
 
 
 def describe_job_events(events: Iterable[Event]) -> dict[Event, str]:
     """Return the events that say something new, oldest first, each with its sentence."""
     sentences: dict[Event, str] = {}
     previous = ""
+    was_refused = False
     for event in drop_repeated_events(events, has_one_allocation=True):
-        if (sentence := describe_job_event(event.statement)) and sentence != previous:
+        statement = event.statement
+        sentence = describe_job_event(statement)
+        if isinstance(statement, attempts.AttemptFailed):
+            was_refused = statement.end.cause is Cause.REFUSED
+        elif isinstance(statement, placement.MachinesChosen | requests.DeploymentStartRequested):
+            was_refused = False
+        # An attempt that never began has nothing to stop, and hands back the results that it was given.
+        repeats_results = isinstance(statement, ResultsStored) and sentence in sentences.values()
+        if was_refused and (repeats_results or isinstance(statement, replacement.ServicesRetired)):
+            continue
+        if isinstance(statement, EndedWithAgreement) and statement.detail in sentences.values():
+            sentence = f"{JOB} can no longer run on {statement.machine}"
+        if sentence and sentence != previous:
             sentences[event] = previous = sentence
     return sentences
 
@@ -46,6 +66,8 @@ def describe_job_event(event: Statement) -> str:
         case placement.WaitingForBids(sites=sites):
             return f"waiting for an answer from {format_names(sites)}"
         case attempts.ServicePending(machine=machine, progress=progress):
+            if progress.startswith(_REQUESTED_RESTART):
+                return f"preparing to start on {machine}"
             return f"on {machine}: {progress}" if progress else ""
         case attempts.ServiceStarted():
             return str(dataclasses.replace(event, service=JOB, is_remote=True))
@@ -53,8 +75,20 @@ def describe_job_event(event: Statement) -> str:
             return f"{JOB} stopped"
         case attempts.ServiceFinished(before=None) | status.EverythingFinished():
             return f"{JOB} finished"
-        case attempts.AttemptFailed():
-            return str(dataclasses.replace(event, service=JOB, is_remote=False))
+        case attempts.AttemptFailed(machine=machine, end=EndCause(cause=Cause.REFUSED, detail=detail)):
+            return f"{machine} did not start {JOB}" + (f": {detail}" if detail else "")
+        case attempts.AttemptFailed(end=end):
+            return str(dataclasses.replace(event, service=JOB, is_remote=end.cause is Cause.STOPPED_THERE))
+        case absences.SiteCountsAsLost(site=site, reason=absences.SiteSilent(silent_s=silent_s)):
+            return f"{site} has not answered for {format_time_span(silent_s)}"
+        case absences.StopWaitsForSite(site=site):
+            return f"{site} does not answer, and will be told to stop {JOB} as soon as it does"
+        case absences.ServicesWrittenOff(reason=reason):
+            return describe_job_event(reason)
+        case replacement.ServicesRetired(reason=replacement.VersionChanged()):
+            return f"{JOB} was changed, so it starts again"
+        case replacement.ServicesRetired(cause=cause) if cause in _ALREADY_ENDED:
+            return ""
         case pauses.DeploymentPaused():
             return f"{JOB} is paused"
         case requests.StopRequested(person=person):

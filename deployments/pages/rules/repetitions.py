@@ -7,8 +7,9 @@ from typing import Final, Protocol, TypeVar
 
 from capabilities.rules.statements import Statement
 from deployments.rules.events import EventKind
+from deployments.rules.failures import Cause
 from deployments.statements.attempts import AttemptFailed
-from deployments.statements.failures import EndCause, ServiceFailed
+from deployments.statements.failures import EndCause, ServiceFailed, StoppedByLender
 from deployments.statements.lists import split_reasons
 from deployments.statements.status import (
     EverythingFinished,
@@ -71,9 +72,12 @@ def list_stated_facts(statement: Statement) -> set[Statement]:
     """Return what an event says, in a form that is the same for a service's event and for a change of the status."""
     if isinstance(statement, Stopping) and statement.failure:
         statement = statement.failure
-    return {
-        ServiceFailed(fact.service, EndCause(fact.end.cause))
-        if isinstance(fact, AttemptFailed | ServiceFailed)
-        else fact
-        for fact in split_reasons(statement)
-    }
+    return set(map(_normalize_fact, split_reasons(statement)))
+
+
+def _normalize_fact(fact: Statement) -> Statement:
+    if isinstance(fact, AttemptFailed | ServiceFailed):
+        return ServiceFailed(fact.service, EndCause(fact.end.cause))
+    if isinstance(fact, StoppedByLender):
+        return ServiceFailed(fact.service, EndCause(Cause.STOPPED_THERE))
+    return fact

@@ -175,7 +175,7 @@ def _choose_text(event: DeploymentEvent, page: DeploymentPage) -> str:
     """Shorten the failure that the banner on the same tab explains."""
     failure = page.deployment.reason_statement if page.deployment.status == states.FAILED else None
     if failure and list_stated_facts(event.statement) == list_stated_facts(failure):
-        return "ended for the reason above"
+        return "the job ended" if page.is_single_job else "the deployment ended"
     return page.event_sentences[event]
 
 
