@@ -51,9 +51,9 @@ from deployments.placement.price.services import sum_hourly_price
 from deployments.placement.queue.services.queue import QueuePosition, compute_queue_positions
 from deployments.rules import states
 from deployments.rules.events import EventKind
-from deployments.rules.failures import STOPPED_BY_OTHERS
 from deployments.selectors import list_placement_warnings
 from deployments.spec.ensemble.problems import Problem
+from deployments.spec.formats.answers import may_fail_for_rights
 from deployments.spec.formats.manifest import Manifest
 from deployments.statements.failures import EndedWithAgreement, ServiceFailed, StoppedByLender
 from deployments.statements.lists import split_reasons
@@ -251,10 +251,15 @@ class DeploymentPage:
         return ensemble is not None and any(spec.results for spec in ensemble.allocations.values())
 
     @cached_property
-    def has_failures(self) -> bool:
-        """Whether an allocation has failed, or keeps ending before it is up."""
-        has_failed = Q(status="failed") & ~Q(reason__in=STOPPED_BY_OTHERS)
-        return self.deployment.allocations.filter(has_failed | Q(early_ends__gt=0)).exists()
+    def suspects_rights(self) -> bool:
+        """Whether tight rights may be why it has failed, or why an allocation keeps ending before it is up."""
+        rows = self.deployment.allocations.all()
+        if self.deployment.status != states.FAILED:
+            rows = rows.filter(Q(status="failed") | Q(early_ends__gt=0))
+        return any(
+            may_fail_for_rights(cause, is_python_project=bool(pins))
+            for cause, pins in rows.values_list("reason", "pins")
+        )
 
     @cached_property
     def bids(self) -> BidRoundPage:

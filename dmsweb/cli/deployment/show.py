@@ -11,7 +11,14 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.answers import NEVER_HTTP, RIGHTS_PATH, Doubt, GivenPort, Reason
+from deployments.spec.formats.answers import (
+    NEVER_HTTP,
+    RIGHTS_PATH,
+    Doubt,
+    GivenPort,
+    Reason,
+    may_fail_for_rights,
+)
 from deployments.statements.groups import format_group_names, format_subject
 from dmsweb.cli.common.output import Output, build_table, format_timestamp
 from dmsweb.cli.common.session import Session, cli_command
@@ -207,11 +214,13 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
         for line in format_service_urls(session, document["allocations"]):
             out.print_line(line)
         print_suggested_action(out, document["reasons"])
-        has_failures = any(
-            row["status"] == "failed" or row.get("early_ends") for row in document["allocations"]
+        suspects_rights = any(
+            may_fail_for_rights(row["reason"], is_python_project=bool(row.get("pins")))
+            for row in document["allocations"]
+            if row["status"] == "failed" or row.get("early_ends")
         )
         for warning in document.get("warnings", ()):
-            if has_failures or warning["path"] != RIGHTS_PATH:
+            if suspects_rights or warning["path"] != RIGHTS_PATH:
                 out.print_line(_format_warning(warning))
         rows = [
             [

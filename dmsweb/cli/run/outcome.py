@@ -7,6 +7,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.rules.failures import Cause
 from deployments.rules.outcomes import Outcome
 from deployments.rules.states import COMPLETED
+from deployments.spec.formats.answers import may_fail_for_rights
 from dmsweb.cli.common.output import EXIT_DMS_ERROR, format_reason_line
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.local_image import explain_local_image
@@ -62,7 +63,8 @@ def explain_failure(
         hint = f"continue with more memory: {DMS} deployments resize {deployment_id[:8]} --ram SIZE"
         output.print_problem({"detail": instances[0]["detail"], "hint": hint})
     elif at_terminal:  # a script gets only the command's own output
-        print_placement_warnings(session, document.get("warnings", []), with_rights=True)
+        with_rights = may_fail_for_rights(Cause.EXIT_CODE, is_python_project=bool(instances[0].get("pins")))
+        print_placement_warnings(session, document.get("warnings", []), with_rights=with_rights)
 
 
 def _could_start_pooling(session: Session) -> bool:

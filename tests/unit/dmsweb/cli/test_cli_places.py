@@ -12,6 +12,7 @@ import pytest
 
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
+from deployments.rules.failures import build_failure_reason
 from deployments.spec.template.library import SITE_TEMPLATES_FOLDER
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.common.progress import ERASE
@@ -20,6 +21,7 @@ from dmsweb.cli.common.signing import resolve_destination
 from dmsweb.cli.deployment.local_image import explain_local_image
 from dmsweb.cli.run.start_progress import StartProgress
 from dmsweb.home import Home
+from node.allowance.rules import AllowanceHint, build_image_allowance
 from node.image.models import Image
 from node.models import Node
 from tests.support.deployments import factories
@@ -86,14 +88,32 @@ def test_dropped_capabilities_warning_appears_only_in_plans_and_failures(dms, ma
     Allocation.objects.update(status="failed")
     assert "NET_RAW" in dms("show box")
     assert not re.search(r"\bhere\b", plan + dms("show box") + dms("get events"))
+    Allocation.objects.update(reason="oom_killed")
+    assert "NET_RAW" not in dms("show box")
 
 
 def test_missing_local_image_suggests_the_on_option_for_the_machine_that_has_it(dms, machine):
     dms("deploy -f box.json")
     Image.objects.create(node=machine, image_id="sha256:1", names=["mine:latest"], label="mine:latest")
-    session, failed = Session(), {"name": "one", "node": "lab", "reason": "image_missing"}
+    session, failed = Session(), {"name": "one", "node": "lab", "reason": "image_missing", "detail": ""}
     assert "add --on gpu-pc" in explain_local_image(session, session.deployment("box"), [failed])
     assert not explain_local_image(session, session.deployment("box"), [failed | {"node": "gpu-pc"}])
+
+
+def test_image_that_a_lender_has_but_does_not_offer_gets_the_command_that_offers_it(dms, machine):
+    dms("deploy -f box.json")
+    offer = AllowanceHint(whom="", by="its owner").to(build_image_allowance("mine"))
+    detail = f"image mine is on this machine, but it is not offered; {offer}; the registry does not answer"
+    session, failed = (
+        Session(),
+        {"name": "one", "node": "lab", "reason": "image_unauthorized", "detail": detail},
+    )
+    remedy = explain_local_image(session, session.deployment("box"), [failed])
+    assert remedy == f"lab has the image mine, but does not offer it to guests: {offer}"
+    reason = build_failure_reason(
+        subject="one", peer="lab", deployment="d", cause=failed["reason"], detail=detail
+    )
+    assert reason["hint"] == offer
 
 
 def test_progress_never_overwrites_the_output_of_the_command(monkeypatch):

@@ -9,21 +9,32 @@ import pytest
 from django.utils import timezone
 
 from capabilities.rules.statements import PlainText
+from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment
 from deployments.pages.rules.compose_help import FILE_KEYS, SERVICE_KEYS
-from deployments.pages.rules.job_timeline import describe_job_event
+from deployments.pages.rules.job_timeline import describe_job_event, describe_job_events
 from deployments.pages.rules.repetitions import drop_repeated_events
 from deployments.rules.events import EventKind
 from deployments.rules.failures import Cause
 from deployments.spec.translate import compose_fields
 from deployments.spec.translate.compose import translate_compose
-from deployments.statements.attempts import ServicePending, ServiceStarted
-from deployments.statements.failures import ServiceFailed, build_end_cause
+from deployments.statements import absences
+from deployments.statements.attempts import AttemptFailed, ServicePending, ServiceStarted
+from deployments.statements.failures import (
+    EndedWithAgreement,
+    ServiceFailed,
+    StoppedByLender,
+    build_end_cause,
+)
 from deployments.statements.pauses import DeploymentPaused
+from deployments.statements.replacement import ServicesRetired, VersionChanged
 from deployments.statements.requests import DeploymentStartRequested
+from deployments.statements.results import ResultsStored
 from deployments.statements.status import Stopping
-from dmsweb.cli.deployment.timeline import describe_received_job_events
+from dmsweb.cli.deployment.timeline import ReceivedEvent, describe_received_job_events
+from node.models import Node
 from node.outside import OUTSIDE
+from tests.support.deployments import factories
 from tests.support.require import ROOT
 from tests.support.web.deployments import end_deployment, start_deployment
 from tests.support.web.html import extract_main, extract_text
@@ -77,11 +88,68 @@ def test_timeline_of_a_job_is_in_plain_words_on_its_page_and_in_show(people):
         (Stopping(ServiceFailed("main", build_end_cause(""))), "stopping: the job failed"),
         (DeploymentPaused(("main",), ("main",)), "the job is paused"),
         (ServiceStarted("main", "main"), "the job started on main"),
+        (ServicePending("main", "ben", "restarting: asked for by anna"), "preparing to start on ben"),
+        (ServicesRetired(("main",), ("ben",), VersionChanged()), "the job was changed, so it starts again"),
+        (
+            absences.SiteCountsAsLost(
+                "ben", ("ben",), absences.SiteSilent(28, "http://ben cannot be reached")
+            ),
+            "ben has not answered for 28 s",
+        ),
         (PlainText("here.main started"), "here.main started"),
     ],
 )
 def test_events_of_a_job_do_not_name_its_service(event, sentence):
     assert describe_job_event(event) == sentence
+
+
+def describe_events(*lines):
+    return list(describe_job_events(ReceivedEvent("", kind, statement) for kind, statement in lines).values())
+
+
+def test_stop_by_the_lender_appears_once():
+    assert describe_events(
+        (EventKind.ALLOCATION, AttemptFailed("main", "ben", build_end_cause(Cause.STOPPED_THERE), True)),
+        (EventKind.RESULTS, ResultsStored("main", 1)),
+        (EventKind.STATUS, StoppedByLender("main", "ben")),
+    ) == ["the job was stopped by the lender of ben", "its results were saved (1 B)"]
+
+
+def test_end_of_an_agreement_appears_once():
+    ended = absences.SiteAgreementEnded("ben", by_other_site=True)
+    assert describe_events(
+        (EventKind.RECOVERY, absences.SiteCountsAsLost("ben", ("ben",), ended)),
+        (EventKind.RECOVERY, absences.ServicesWrittenOff(("main",), ("ben",), ended, Cause.AGREEMENT_ENDED)),
+        (EventKind.STATUS, EndedWithAgreement("main", "ben", str(ended))),
+    ) == ["ben has ended its agreement with this site", "the job can no longer run on ben"]
+
+
+def test_refused_start_neither_stops_the_job_nor_saves_results():
+    results = (EventKind.RESULTS, ResultsStored("main", 1))
+    assert describe_events(
+        results,
+        (EventKind.ALLOCATION, AttemptFailed("main", "ben", build_end_cause(Cause.REFUSED, "paused"), True)),
+        (EventKind.RECOVERY, ServicesRetired(("main",), ("ben",), PlainText("paused"))),
+        results,
+    ) == ["its results were saved (1 B)", "ben did not start the job: paused"]
+
+
+@pytest.mark.parametrize(
+    ("cause", "pins", "is_shown"),
+    [
+        ("exit_code", None, True),
+        ("refused", None, False),
+        ("exit_code", {"python": "3.11.7", "versions": {}}, False),
+    ],
+)
+def test_tight_rights_are_mentioned_only_beside_failures_that_they_may_explain(people, cause, pins, is_shown):
+    container = factories.make_allocation(executor="docker", execution={"type": "docker", "image": "a"})
+    Node.objects.update(executors={"docker": {"available": True, "detail": "", "hint": ""}})
+    ensemble = factories.make_ensemble({"web": container})
+    deployment = factories.submit_ensemble(Node.objects.get(), people.identity("bob"), ensemble)
+    deployment_advance(deployment.pk)
+    deployment.allocations.update(status="failed", reason=cause, rights="tight", pins=pins)
+    assert ("NET_RAW" in extract_main(people, deployment)) is is_shown
 
 
 def test_recurring_events_are_listed_again():
