@@ -146,6 +146,9 @@ def retire_displaced(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
     )
     by_reason = group_instances(displaced, lambda instance: instance.end_reason or instance.end_cause)
     for reason, instances in by_reason.items():
+        if facts.launching and any(instance.cause == Cause.REFUSED for instance in instances):
+            # Its site has declined to start it again, such as during a pause. It waits as an evicted one does.
+            yield AllowQueueing(reason)
         yield Retire(reason, instances)
 
 

@@ -25,6 +25,7 @@ from deployments.placement.bids.services.rounds import list_excluded_sites
 from deployments.placement.plan.services import plan_placement
 from deployments.remote.services.received_reports import record_returned_sites
 from deployments.rules.failures import Cause
+from deployments.rules.reasons import TRANSIENT
 from deployments.selectors import list_placement_warnings
 from deployments.services.stop import request_deployment_stop
 from deployments.spec.formats.results import AttemptResults, Omission, OmissionKind
@@ -40,6 +41,7 @@ from tests.support.deployments.fake_provider import (
     again,
     collect_bids,
     deliver_report,
+    make_messages_due,
     offer_capacity,
     start_remote_deployment,
     step_parts,
@@ -125,6 +127,32 @@ def test_job_with_damaged_results_continues_from_the_copy_on_the_same_lender(her
     request = last_request(there, deployment)
     assert (request["Checkpoint"], request["Continues"]) == (FIRST, False)
     assert "continues with the copy" in str(deployment.events.get(code="results_passed_over").statement)
+
+
+def test_job_that_is_started_while_lending_is_paused_waits(here, there):
+    deployment = run_job(here, there)
+    there.status = "Completed"
+    report(there, deployment, status="failed", reason="exit_code")
+    step_parts(deployment)
+    record_results(deployment.instances.get(), AttemptResults(), "")
+    paused = "the owner of this machine has paused lending"
+
+    start_ended_deployment(deployment.pk, actor="", name="owner", now=timezone.now())
+    there.facts = {"status": "failed", "reason": "refused", "detail": paused, "attempt": 2}
+    there.status, there.declines = (
+        "Provisioning",
+        [{"check": "lending", "message": paused, "passing": TRANSIENT}],
+    )
+    step_parts(deployment)
+    there.status = "Completed"
+    make_messages_due(deployment)
+    store_checkpoint(list_due_checkpoints().get(), FIRST)
+    deployment_advance(deployment.pk)
+    collect_bids(deployment)
+    deployment_advance(deployment.pk)
+
+    assert again(deployment).queued_at and paused in deployment.reason
+    assert deployment.completed_at is None
 
 
 def test_evicted_job_stays_assigned_to_its_lender_which_resumes_it(here, there):
