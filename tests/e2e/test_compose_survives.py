@@ -19,7 +19,7 @@ from tests.support.builds import build_debian_image
 from tests.support.examples import is_soak
 from tests.support.own_engine import OwnEngine, run_own_engine
 from tests.support.require import require
-from tests.support.services import wait_for
+from tests.support.services import find_free_port, wait_for
 from tests.support.site import Site, running_site
 
 pytestmark = [pytest.mark.xdist_group("own-engine"), pytest.mark.timeout(3600)]
@@ -65,6 +65,9 @@ def projects(engine: OwnEngine) -> Iterator[dict[str, Path]]:
             (found[name],) = names.files(Path(folder, name))
             for image, ports in names.images(found[name]).items():
                 images.build(client, base.TAG, image, ports)
+        # The system gives port 50000 to outgoing connections, so any program on the machine may hold it.
+        elk = found["docker-elk"]
+        elk.write_text(elk.read_text().replace("- 50000:", f"- {find_free_port()}:"))
         for path in BESIDE:
             Path(folder, "docker-elk", path).parent.mkdir(parents=True)
             Path(folder, "docker-elk", path).write_text(f"# {path}\n")
