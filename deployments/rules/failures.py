@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final
@@ -123,7 +122,8 @@ CAUSES: Mapping[str, tuple[str, str]] = {
     ),
     Cause.IMAGE_UNAUTHORIZED: (
         "an image that may be pulled",
-        "make the image public, or log the machine's engine in to the registry",
+        "make the image public, or log the machine's engine in to the registry; if a lent machine has the image "
+        f"already, its owner can offer it with {DMS} machines allow images IMAGE",
     ),
     Cause.REGISTRY_UNREACHABLE: (
         "a registry that answers",
@@ -203,8 +203,6 @@ RAM_LIMIT_HINT: Final = (
     "give {name} more memory (resources.ram.limit, or mem_limit), or make the program use less; "
     f"then continue with {DMS} apply"
 )
-# A machine that has an image, but does not offer it to guests, puts this remedy into its detail.
-_IMAGE_OFFER_HINT: Final = re.compile(r"ask its owner to run: \S+ machines allow images [^\s;]+")
 DEFAULT_EXPLANATION = ("a service that runs without failure", LOG_HINT)
 # The machine caused these ends, not the workload: its engine restarted, the node was cut off from its site, or it
 # needed the space of a cache.
@@ -233,12 +231,6 @@ def describe_cause(cause: str, detail: str = "") -> str:
     """Return a cause in words with its detail, such as `exit code 2` or `disk limit: more than 64 MiB`."""
     label = CAUSE_LABELS.get(cause, cause.replace("_", " "))
     return detail if detail.startswith(label) else f"{label}: {detail}" if detail else label
-
-
-def find_image_offer_hint(cause: str, detail: str) -> str:
-    """Return the remedy for an image that its machine has but does not offer, or an empty text for other failures."""
-    match = _IMAGE_OFFER_HINT.search(detail) if cause == Cause.IMAGE_UNAUTHORIZED else None
-    return match[0] if match else ""
 
 
 def build_failure_reason(
@@ -278,7 +270,7 @@ def build_failure_reason(
             "message": detail or cause or "failed",
             "needed": needed,
             "available": _describe_available(cause, exit_code, resources),
-            "hint": find_image_offer_hint(cause, detail) or hint,
+            "hint": hint,
         }
     )
 

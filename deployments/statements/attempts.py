@@ -38,6 +38,7 @@ class ServicePending(Statement):
     service: str
     machine: str
     progress: str = ""
+    is_restart: bool = False
 
     def describe(self) -> str:
         return f"{self.service} on {self.machine}: {self.progress or 'waits'}"

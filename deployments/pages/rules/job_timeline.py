@@ -31,8 +31,6 @@ _INNER_STEPS: Final = (
 )
 # After these ends there is nothing left to stop, and an earlier line has given the cause.
 _ALREADY_ENDED: Final = (Cause.STOPPED_THERE, *WRITTEN_OFF)
-# The progress that another site reports for a start that this site has asked for.
-_REQUESTED_RESTART: Final = f"restarting: {requests.AskedForBy('')}"
 
 
 def describe_job_events(events: Iterable[Event]) -> dict[Event, str]:
@@ -65,9 +63,9 @@ def describe_job_event(event: Statement) -> str:
             return f"preparing to start on {format_names(machines)}"
         case placement.WaitingForBids(sites=sites):
             return f"waiting for an answer from {format_names(sites)}"
+        case attempts.ServicePending(machine=machine, is_restart=True):
+            return f"preparing to start on {machine}"
         case attempts.ServicePending(machine=machine, progress=progress):
-            if progress.startswith(_REQUESTED_RESTART):
-                return f"preparing to start on {machine}"
             return f"on {machine}: {progress}" if progress else ""
         case attempts.ServiceStarted():
             return str(dataclasses.replace(event, service=JOB, is_remote=True))

@@ -404,7 +404,8 @@ def _build_status_event(row: Allocation) -> Statement:
     service, machine = row.name, row.node.name
     match row.status:
         case Status.PENDING:
-            return ServicePending(service, machine, row.progress)
+            is_restart = max(row.attempt, row.desired_attempt) > 1
+            return ServicePending(service, machine, row.progress, is_restart)
         case Status.RUNNING:
             return ServiceStarted(service, machine, is_remote=True, failures=row.early_ends)
         case Status.STANDBY:

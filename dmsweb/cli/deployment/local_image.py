@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from capabilities.rules.product import DMS
-from deployments.rules.failures import Cause, describe_cause, find_image_offer_hint
+from deployments.rules.failures import Cause, describe_cause
 from dmsweb.cli.common.session import Session
 from dmsweb.client import answers
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden
@@ -28,15 +28,16 @@ def explain_local_image(
         spec = deployment["ensemble"]["V1"]["allocations"].get(allocation["name"], {})
         execution = spec.get("execution", {}).get("params", {})
         image = execution.get("image")
-        if offer := find_image_offer_hint(allocation["reason"], allocation["detail"]):
-            return f"{allocation['node']} has the image {image}, but does not offer it to guests: {offer}"
         # With these options, the pull fails also on a machine that has the image.
         if not image or execution.get("pull_policy") == "always" or execution.keys() & {"build", "platform"}:
             continue
         problem = f"but {allocation['node']} cannot pull it ({describe_cause(allocation['reason'])})"
         push = "push it to a registry that this machine reaches"
         if allocation["reason"] == Cause.IMAGE_UNAUTHORIZED:
-            push = f"push it to a registry (a private one needs {DMS} secrets registry login)"
+            push = (
+                f"ask the machine's owner to run {DMS} machines allow images {shlex.quote(image)} if it has the image, "
+                f"or push it to a registry (a private one needs {DMS} secrets registry login)"
+            )
         holders = _list_machines_with_image(session, image)
         if holders and allocation["node"] not in holders:
             return f"the image {image} is on {holders[0]}, {problem}: add --on {shlex.quote(holders[0])}, or {push}"

@@ -21,7 +21,6 @@ from dmsweb.cli.common.signing import resolve_destination
 from dmsweb.cli.deployment.local_image import explain_local_image
 from dmsweb.cli.run.start_progress import StartProgress
 from dmsweb.home import Home
-from node.allowance.rules import AllowanceHint, build_image_allowance
 from node.image.models import Image
 from node.models import Node
 from tests.support.deployments import factories
@@ -100,20 +99,15 @@ def test_missing_local_image_suggests_the_on_option_for_the_machine_that_has_it(
     assert not explain_local_image(session, session.deployment("box"), [failed | {"node": "gpu-pc"}])
 
 
-def test_image_that_a_lender_has_but_does_not_offer_gets_the_command_that_offers_it(dms, machine):
+def test_image_that_may_not_be_pulled_gets_the_command_with_which_a_lender_offers_it(dms, machine):
     dms("deploy -f box.json")
-    offer = AllowanceHint(whom="", by="its owner").to(build_image_allowance("mine"))
-    detail = f"image mine is on this machine, but it is not offered; {offer}; the registry does not answer"
-    session, failed = (
-        Session(),
-        {"name": "one", "node": "lab", "reason": "image_unauthorized", "detail": detail},
-    )
-    remedy = explain_local_image(session, session.deployment("box"), [failed])
-    assert remedy == f"lab has the image mine, but does not offer it to guests: {offer}"
+    Image.objects.create(node=machine, image_id="sha256:1", names=["mine:latest"], label="mine:latest")
+    session, failed = Session(), {"name": "one", "node": "lab", "reason": "image_unauthorized", "detail": ""}
+    assert "machines allow images mine" in explain_local_image(session, session.deployment("box"), [failed])
     reason = build_failure_reason(
-        subject="one", peer="lab", deployment="d", cause=failed["reason"], detail=detail
+        subject="one", peer="lab", deployment="d", cause=failed["reason"], detail=""
     )
-    assert reason["hint"] == offer
+    assert "machines allow images" in reason["hint"]
 
 
 def test_progress_never_overwrites_the_output_of_the_command(monkeypatch):

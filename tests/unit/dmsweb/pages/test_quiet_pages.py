@@ -88,7 +88,10 @@ def test_timeline_of_a_job_is_in_plain_words_on_its_page_and_in_show(people):
         (Stopping(ServiceFailed("main", build_end_cause(""))), "stopping: the job failed"),
         (DeploymentPaused(("main",), ("main",)), "the job is paused"),
         (ServiceStarted("main", "main"), "the job started on main"),
-        (ServicePending("main", "ben", "restarting: asked for by anna"), "preparing to start on ben"),
+        (
+            ServicePending("main", "ben", "restarting: asked for by anna", is_restart=True),
+            "preparing to start on ben",
+        ),
         (ServicesRetired(("main",), ("ben",), VersionChanged()), "the job was changed, so it starts again"),
         (
             absences.SiteCountsAsLost(
