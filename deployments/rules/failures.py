@@ -122,8 +122,10 @@ CAUSES: Mapping[str, tuple[str, str]] = {
     ),
     Cause.IMAGE_UNAUTHORIZED: (
         "an image that may be pulled",
-        "make the image public, or log the machine's engine in to the registry; if a lent machine has the image "
-        f"already, its owner can offer it with {DMS} machines allow images IMAGE",
+        (
+            "make the image public, or log the machine's engine in to the registry; if a lent machine has the image "
+            f"already, its owner can offer it with {DMS} machines allow images IMAGE"
+        ),
     ),
     Cause.REGISTRY_UNREACHABLE: (
         "a registry that answers",
