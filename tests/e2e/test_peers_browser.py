@@ -65,7 +65,7 @@ def test_known_sites_are_listed_inspected_blocked_and_unblocked():
         expect(page.locator("#rtt-title")).to_be_visible()
         expect(page.locator(".uplot")).to_be_visible()
         clean(window)
-        here = page.url.removeprefix(a.url)
+        here = window.path
 
         page.get_by_role("button", name="Block", exact=True).click()
         page.get_by_label("Reason, which the other site sees").fill("it floods us")
