@@ -33,6 +33,13 @@ later = timezone.now() + timezone.timedelta(hours=1)
 NetworkHost.objects.update_or_create(pk=1, defaults={"state": "up", "beat_at": later})
 sys.stdout.write("SEEN" + json.dumps(make_fake_host(create_known_sites(300)).answers))
 """
+# The known sites do not exist, so any message to one of them would mark it as unreachable.
+SILENT = {
+    "DMS_P2P": "off",
+    "DMS_PEER_HELLO_S": "3600",
+    "DMS_P2P_GOSSIP_HELLO_S": "3600",
+    "DMS_GOSSIP_ROUND_S": "3600",
+}
 CY = "document.getElementById('topology')._cyreg.cy"
 WHERE = "[node.id(), Math.round(node.renderedPosition('x')), Math.round(node.renderedPosition('y'))]"
 PLACES = f"{CY}.nodes().map((node) => {WHERE})"
@@ -98,9 +105,7 @@ def drawn(page: Page, count: int) -> None:
 @pytest.mark.timeout(600)
 def test_three_hundred_sites_are_drawn_searchable_and_keep_their_positions():
     with ExitStack() as stack:
-        site = stack.enter_context(
-            running_site({"DMS_P2P": "off", "DMS_PEER_HELLO_S": "3600", "DMS_P2P_GOSSIP_HELLO_S": "3600"})
-        )
+        site = stack.enter_context(running_site(SILENT))
         answers = stack.enter_context(seen_by_a_host(site))
         browser = stack.enter_context(run_chromium())
         window = stack.enter_context(open_window(browser, site))
