@@ -128,7 +128,9 @@ document.addEventListener("submit", (event) => {
   const button = event.target.querySelector("button:not([type=button])");
   if (event.target.method === "post" && button) setTimeout(() => { button.disabled = true; }, 0);
 });
-window.addEventListener("pageshow", () => {
+window.addEventListener("pageshow", (event) => {
+  // On a fresh page, the site has disabled a button on purpose.
+  if (!event.persisted && performance.getEntriesByType("navigation")[0]?.type !== "back_forward") return;
   for (const button of document.querySelectorAll("form[method=post] button[disabled]")) button.disabled = false;
 });
 
