@@ -15,7 +15,7 @@ class Migration(migrations.Migration):
             name='MetricsSummary',
             fields=[
                 ('version', models.OneToOneField(help_text='The results that were read.', on_delete=django.db.models.deletion.CASCADE, primary_key=True, related_name='+', serialize=False, to='deployments.resultsversion')),
-                ('revision', models.CharField(help_text="A hash of the release, the results that it read, and the job's attempt and status.", max_length=128)),
+                ('revision', models.CharField(help_text="A hash of the release, the results' digest, and the job's attempt and status.", max_length=128)),
                 ('figures', models.JSONField(help_text='The last, the lowest and the highest value of each metric.')),
                 ('notes', models.JSONField(help_text='Sentences about the parts of the metrics files that were left out.')),
                 ('curves', models.JSONField(help_text='Some points of each metric, for charts.')),

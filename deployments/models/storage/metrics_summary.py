@@ -22,7 +22,7 @@ class MetricsSummary(models.Model):
     )
     revision = models.CharField(
         max_length=128,
-        help_text="A hash of the release, the results that it read, and the job's attempt and status.",
+        help_text="A hash of the release, the results' digest, and the job's attempt and status.",
     )
     figures = models.JSONField(help_text="The last, the lowest and the highest value of each metric.")
     notes = models.JSONField(help_text="Sentences about the parts of the metrics files that were left out.")
