@@ -15,6 +15,7 @@ from deployments.engine.subjects import Instance
 from deployments.rules.events import News
 from deployments.rules.failures import WRITTEN_OFF, Cause
 from deployments.rules.states import AllocationStatus, Desired, Interruption
+from deployments.spec.ensemble.model import AllocationType
 from deployments.statements.absences import OwnMachineGivenUp, OwnMachineLost
 from deployments.statements.launch import LostDuringLaunch
 from deployments.statements.placement import AskingOtherMachines, LookingAgain, ReservationRefused
@@ -146,7 +147,10 @@ def retire_displaced(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
     )
     by_reason = group_instances(displaced, lambda instance: instance.end_reason or instance.end_cause)
     for reason, instances in by_reason.items():
-        if facts.launching and any(instance.cause == Cause.REFUSED for instance in instances):
+        is_job_launch = facts.launching and all(
+            desired.spec.type == AllocationType.TASK for desired in facts.version.values()
+        )
+        if is_job_launch and any(instance.cause == Cause.REFUSED for instance in instances):
             # Its site has declined to start it again, such as during a pause. It waits as an evicted one does.
             yield AllowQueueing(reason)
         yield Retire(reason, instances)
