@@ -199,7 +199,8 @@ def _load_lent_records(deployment: Deployment, until: datetime, *, trim: bool) -
         is_cut_off = trim and silent_since and not end_reason and end >= to_epoch_second(silent_since)
         known_end = max(start, to_epoch_second(silent_since)) if is_cut_off and end == OPEN else end
         # The meter counts whole seconds, and their rest is no wait.
-        ended_at = until if known_end >= to_epoch_second(until) else from_epoch_second(known_end)
+        reaches_until = known_end == OPEN or (trim and known_end >= to_epoch_second(until))
+        ended_at = until if reaches_until else from_epoch_second(known_end)
         machine = Machine(name, site_names.name(site))
         records.runs.append(Period(PeriodState.RUNNING, from_epoch_second(start), ended_at, machine))
         if end_reason:
