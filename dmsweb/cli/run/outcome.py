@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from capabilities.rules.product import DMS
-from capabilities.rules.refusal import Refusal
 from deployments.rules.failures import Cause
 from deployments.rules.outcomes import Outcome
 from deployments.rules.states import COMPLETED
@@ -14,6 +13,7 @@ from dmsweb.cli.deployment.local_image import explain_local_image
 from dmsweb.cli.deployment.show import print_placement_warnings
 from dmsweb.client import answers
 from dmsweb.client.follower import DeploymentSummary
+from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 
 BY_SIGNAL = 128
 
@@ -69,9 +69,6 @@ def explain_failure(
 
 def _could_start_pooling(session: Session) -> bool:
     """Say whether the site knows no other one, and the caller is among those who look after that."""
-    try:
+    with suppress_missing_or_forbidden():
         return not session.call("/dms/node/peers/list", {"Limit": 1})["Peers"]
-    except Refusal as refusal:
-        if refusal.status == 403:
-            return False
-        raise
+    return False
