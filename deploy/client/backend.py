@@ -10,8 +10,8 @@ def build_wheel(
     wheel_directory: str, config_settings: object = None, metadata_directory: object = None
 ) -> str:
     """Write the wheel into the folder, and return its file name."""
-    if sys.version_info < (3, 11):  # noqa: UP036 - pip learns the required version only from the wheel
-        raise SystemExit("dmsweb-client needs Python 3.11 or later")
+    if sys.version_info < (3, 15):  # noqa: UP036 - pip learns the required version only from the wheel
+        raise SystemExit("dmsweb-client needs Python 3.15 or later")
     sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
     from dmsweb.client_package.wheel import build_client_wheel
 

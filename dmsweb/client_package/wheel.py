@@ -105,7 +105,7 @@ def _format_metadata(version: str) -> str:
         f"Version: {version}",
         "Summary: The command line and the Python API of dmsweb, without the server.",
         "License: Apache-2.0",
-        "Requires-Python: >=3.11",
+        "Requires-Python: >=3.15",
         *(f"Requires-Dist: {requirements[name]}" for name in sorted(set(DEPENDENCIES.values()))),
     ]
     return "\n".join(fields) + "\n"

@@ -17,7 +17,7 @@ import subprocess
 import sys
 import sysconfig
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -25,6 +25,7 @@ from capabilities.rules.product import INSTALLED
 from dmsweb.home import Home
 from dmsweb.launch import installer
 
+OLDEST_PYTHON = (3, 15)
 LOCK = ".dms-lock"
 UNFINISHED = ".dms-unfinished"
 CLEARING_S = 20.0
@@ -62,8 +63,11 @@ def has_requirements(folder: Path, checkout: Path, lock: str) -> bool:
     return _is_up_to_date(folder, _get_stamp_path(folder, lock), _compute_stamp(checkout, checkout / lock))
 
 
-def ensure_requirements(folder: Path, checkout: Path, lock: str) -> bool:
-    """Bring the environment up to date with one lock file; return False if it already was."""
+def ensure_requirements(folder: Path, checkout: Path, lock: str, *options: str) -> bool:
+    """Bring the environment up to date with one lock file; return False if it already was.
+
+    Both uv and pip must know the `options`.
+    """
     if has_requirements(folder, checkout, lock):
         return False
     requirements, stamp = checkout / lock, _get_stamp_path(folder, lock)
@@ -74,7 +78,7 @@ def ensure_requirements(folder: Path, checkout: Path, lock: str) -> bool:
                 _create_venv(folder)
             expected = _compute_stamp(checkout, requirements)
             if not _is_up_to_date(folder, stamp, expected):
-                _install(folder, checkout, requirements)
+                _install(folder, checkout, requirements, options)
                 stamp.write_text(expected)
     except OSError as error:
         raise SetupError(
@@ -124,32 +128,25 @@ def _is_up_to_date(folder: Path, stamp: Path, expected: str) -> bool:
         return False
 
 
-def get_venv_python_version(folder: Path) -> tuple[int, ...]:
-    """Return the major and minor version of the environment's Python, or of this one, which would create it."""
-    if _is_usable(folder):
-        return tuple(int(part) for part in _read_version(folder))
-    return sys.version_info[:2]
-
-
-def _read_version(folder: Path) -> list[str]:
+def _read_version(folder: Path) -> tuple[int, ...]:
     # uv writes `version_info`. An environment that the user has made with it must not be taken for a broken one.
     text = (folder / "pyvenv.cfg").read_text().replace("version_info = ", "version = ")
-    return text.partition("version = ")[2].partition("\n")[0].split(".")[:2]
+    return tuple(map(int, text.partition("version = ")[2].partition("\n")[0].split(".")[:2]))
 
 
 def _is_usable(folder: Path) -> bool:
-    """Say whether the environment's Python exists and still has the version of its packages."""
+    """Say whether the environment's Python exists, is new enough, and still has the version of its packages."""
     python = folder / "bin" / "python"
     try:
         made_for = _read_version(folder)
-    except OSError:
+    except (OSError, ValueError):
         return False
-    if (folder / UNFINISHED).exists():
+    if (folder / UNFINISHED).exists() or made_for < OLDEST_PYTHON:
         return False
-    if not os.access(python, os.X_OK) or not (folder / "lib" / f"python{'.'.join(made_for)}").is_dir():
+    if not os.access(python, os.X_OK) or not (folder / "lib" / "python{}.{}".format(*made_for)).is_dir():
         return False
     if Path(os.path.realpath(python)) == Path(os.path.realpath(sys.executable)):
-        return made_for == [str(part) for part in sys.version_info[:2]]
+        return made_for == sys.version_info[:2]
     return True
 
 
@@ -202,18 +199,18 @@ def _clear(folder: Path) -> None:
                 path.unlink(missing_ok=True)
 
 
-def _install(folder: Path, checkout: Path, requirements: Path) -> None:
+def _install(folder: Path, checkout: Path, requirements: Path, options: Sequence[str]) -> None:
     count = sum(1 for line in requirements.read_text().splitlines() if line[:1].isalnum())
     print_setup_progress(f"installing {count} locked packages from {requirements.relative_to(checkout)}")
     python = folder / "bin" / "python"
-    if not installer.install_with_uv(python, checkout, requirements, make_die_with_parent_hook()):
-        _install_with_pip(python, requirements, count)
+    if not installer.install_with_uv(python, checkout, requirements, make_die_with_parent_hook(), options):
+        _install_with_pip(python, requirements, count, options)
     for site in folder.glob("lib/python*/site-packages"):
         (site / "dmsweb.pth").write_text(format_pth_line(checkout))
 
 
-def _install_with_pip(python: Path, requirements: Path, count: int) -> None:
-    command = [str(python), "-m", "pip", "install", "--disable-pip-version-check", "--no-deps"]
+def _install_with_pip(python: Path, requirements: Path, count: int, options: Sequence[str]) -> None:
+    command = [str(python), "-m", "pip", "install", "--disable-pip-version-check", "--no-deps", *options]
     with subprocess.Popen(
         [*command, "--require-hashes", "--progress-bar", "off", "-r", str(requirements)],
         stdout=subprocess.PIPE,

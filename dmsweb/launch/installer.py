@@ -12,7 +12,7 @@ import ast
 import os
 import shutil
 import subprocess
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 LOCK = "requirements/uv.txt"
@@ -28,7 +28,7 @@ OPTIONS = {
 VARIABLES = {"cert": "SSL_CERT_FILE", "proxy": "ALL_PROXY", "default-timeout": "UV_HTTP_TIMEOUT"}
 
 
-def install_with_uv(python: Path, checkout: Path, requirements: Path, preexec: PreexecHook) -> bool:
+def install_with_uv(python: Path, checkout: Path, requirements: Path, preexec: PreexecHook, options: Sequence[str] = ()) -> bool:
     """Install the packages of a lock file; return False if that did not work, so that pip can tell why.
 
     `preexec` runs in the new process before its program starts.
@@ -41,7 +41,7 @@ def install_with_uv(python: Path, checkout: Path, requirements: Path, preexec: P
     # pip, too, takes the fitting file from whatever index has it, and compiles what it installs.
     command += ["--index-strategy", "unsafe-best-match", "--compile-bytecode", *build_uv_options(settings)]
     environment = {**build_uv_environment(settings), **os.environ}
-    return _run([*command, "-r", str(requirements)], environment, preexec)
+    return _run([*command, *options, "-r", str(requirements)], environment, preexec)
 
 
 def build_uv_options(settings: Mapping[str, str]) -> Iterator[str]:

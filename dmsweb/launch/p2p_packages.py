@@ -1,7 +1,7 @@
 """The packages of the libp2p network, which are installed only on demand because one of them must be compiled.
 
-Standard library only. No attempt is made while the Python is too new, or a compiler or a header is missing. If an
-attempt fails, it is repeated after a while, or when the lock file changes. The reason is stored in the environment.
+Standard library only. No attempt is made while a compiler or a header is missing. If an attempt fails,
+it is repeated after a while, or when the lock file changes. The reason is stored in the environment.
 """
 
 from __future__ import annotations
@@ -23,7 +23,6 @@ from dmsweb.launch.environment import (
     SetupError,
     ensure_requirements,
     get_venv_folder,
-    get_venv_python_version,
     has_requirements,
     make_die_with_parent_hook,
     print_setup_progress,
@@ -32,8 +31,8 @@ from node.peers.rules.hosting import WITHOUT_LIBP2P_TEXT
 
 LOCK = "requirements/p2p.txt"
 HINT = "install gcc, libgmp-dev and Python's headers (apt-get install gcc libgmp-dev python3-dev)"
-# libp2p pins coincurve 21, which has no wheel for later versions and does not build there.
-NEWEST_PYTHON = (3, 13)
+COINCURVE_LOCK = "requirements/coincurve.txt"
+_CFFI_ALIAS = "import sys, _cffi_backend; sys.modules[__name__] = _cffi_backend\n"
 _HEADERS = ("usr/include/gmp.h", "usr/include/*/gmp.h", "usr/local/include/gmp.h", "opt/*/include/gmp.h")
 
 
@@ -52,9 +51,10 @@ def ensure_installed(folder: Path, checkout: Path, *, again: bool = True, quiet:
     if previous_attempt == attempt and (not again or obstacle or _has_failed_recently(failed)):
         return reason.strip()
     if obstacle:
-        reason, summary = obstacle, f"{obstacle}; {describe_how_to_install(folder)}"
+        reason, summary = obstacle, f"{obstacle}; {describe_how_to_install()}"
     else:
         try:
+            _install_coincurve(folder, checkout)
             ensure_requirements(folder, checkout, LOCK)
         except SetupError as error:
             reason, summary = str(error), f"its installation failed; {failed} has the details"
@@ -65,6 +65,25 @@ def ensure_installed(folder: Path, checkout: Path, *, again: bool = True, quiet:
     if not quiet:
         print_setup_progress(f"no libp2p, so {WITHOUT_LIBP2P_TEXT}: {summary}")
     return reason
+
+
+def _install_coincurve(folder: Path, checkout: Path) -> None:
+    """Install the version of coincurve that libp2p pins, from its wheel for Python 3.13.
+
+    It has no wheel for a later Python, and its sources do not build there. Its extension uses only the stable ABI,
+    so it runs on every later version once its name says so. Its own copy of cffi does not, so it gets the installed one.
+    """
+    packages = next(folder.glob("lib/python*/site-packages"))
+    options = ("--target", str(packages), "--python-version", "3.13", "--only-binary", ":all:", "--upgrade")
+    ensure_requirements(folder, checkout, COINCURVE_LOCK, *options)
+    package = packages / "coincurve"
+    (package / "_cffi_backend.py").write_text(_CFFI_ALIAS)
+    for extension in package.glob("_libsecp256k1.cpython-313-*.so"):
+        stable = extension.with_name("_libsecp256k1.abi3.so")
+        # A service's copy of the environment has the files that RECORD lists.
+        with next(packages.glob("coincurve-*.dist-info/RECORD")).open("a") as record:
+            record.write(f"coincurve/_cffi_backend.py,,\ncoincurve/{stable.name},,\n")
+        extension.replace(stable)
 
 
 class BackgroundInstaller:
@@ -99,9 +118,6 @@ def is_managed_environment() -> bool:
 
 def _find_obstacle(folder: Path) -> str:
     """Return why an installation is certain to fail, or an empty text."""
-    version = get_venv_python_version(folder)
-    if version > NEWEST_PYTHON:
-        return f"its dependency coincurve does not support Python {version[0]}.{version[1]}"
     # An update of the other packages needs no compiler.
     compiled = any(folder.glob("lib/python*/site-packages/fastecdsa"))
     if not compiled and (tools := _list_missing_build_tools()):
@@ -114,10 +130,8 @@ def get_failure_path(folder: Path) -> Path:
     return folder / ".dms-requirements-p2p.failed"
 
 
-def describe_how_to_install(folder: Path = Path(sys.prefix)) -> str:
-    """Return how the network's packages can be installed into the environment `folder`."""
-    if get_venv_python_version(folder) > NEWEST_PYTHON:
-        return f"to get libp2p, create {folder} anew with Python 3.11 to 3.13"
+def describe_how_to_install() -> str:
+    """Return how the network's packages can be installed."""
     if os.environ.get("DMS_IN_CONTAINER"):
         return "set DMS_P2P=on in deploy/.env, and build the image again"
     if Home.from_environment().is_service_home:

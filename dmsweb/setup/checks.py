@@ -72,7 +72,7 @@ def check_machine(**_: Any) -> list[CheckMessage]:
             messages.append(checks.Warning(text, check.hint, id=f"dmsweb.{number}"))
     if is_p2p_host_wanted() and find_spec("libp2p") is None:
         install = f"run pip install -r {p2p_packages.LOCK}, which needs gcc, libgmp-dev and python3-dev"
-        if INSTALLED or sys.version_info[:2] > p2p_packages.NEWEST_PYTHON:
+        if INSTALLED:
             install = p2p_packages.describe_how_to_install()
         hint = f"{install}; or set DMS_P2P=off"
         messages.append(

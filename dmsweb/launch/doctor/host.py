@@ -33,13 +33,13 @@ TIME_ERROR = 5
 def check_python() -> CheckResult:
     """Check the version of Python."""
     version = platform.python_version()
-    tested = (3, 11) <= sys.version_info[:2] <= (3, 14)
+    tested = sys.version_info[:2] == (3, 15)
     return CheckResult(
         "python",
         tested,
         f"Python {version}",
         "" if tested else "this version is not tested",
-        "" if tested else "use Python 3.11 to 3.14",
+        "" if tested else "use Python 3.15",
     )
 
 

@@ -160,10 +160,7 @@ def _verify_signature(signer: str, text: bytes, signature: bytes) -> None:
 
 def _extract(file: IO[bytes], packages: Path) -> None:
     with tarfile.open(fileobj=file, mode="r:gz") as tar:
-        if sys.version_info >= (3, 12) or hasattr(tarfile, "data_filter"):
-            tar.extractall(packages, filter="data")
-        else:
-            tar.extractall(packages)  # noqa: S202 - the signature was checked
+        tar.extractall(packages, filter="data")
 
 
 def main() -> None:

@@ -28,7 +28,7 @@ from dmsweb.launch import p2p_packages
 from dmsweb.launch.service import places
 
 RELEASES = places.CODE / "releases"
-LOCKS = ("requirements.txt", "requirements/p2p.txt", "requirements/valkey.txt")
+LOCKS = ("requirements.txt", p2p_packages.LOCK, p2p_packages.COINCURVE_LOCK)
 LOCKED = re.compile(r"([A-Za-z0-9][A-Za-z0-9._-]*)==", re.ASCII)
 # The marker of one build. Nodes of a site compare it, so that all of them follow a release without migrations, too.
 BUILD = Path("dmsweb", "_rooms", "build")
@@ -139,7 +139,7 @@ def _build_environment(folder: Path) -> Iterator[Path]:
 def _locate_shared_python() -> str:
     """Return a Python of this version that the service's user can run: one below /root or a home is closed to it.
 
-    Which packages a lock file means depends on the whole version: 3.11.2 needs one that 3.11.3 does not.
+    Which packages a lock file means depends on the whole version, including its patch number.
     """
     name = f"python{sys.version_info[0]}.{sys.version_info[1]}"
     for path in (os.path.realpath(sys.executable), f"/usr/bin/{name}", f"/usr/local/bin/{name}"):

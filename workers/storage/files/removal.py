@@ -4,23 +4,12 @@ from __future__ import annotations
 
 import os
 import shutil
-import subprocess
 from contextlib import suppress
 from pathlib import Path
 
 
 def remove_folder(path: Path) -> str:
     """Delete a folder and its content. Return the first error if something is left, else an empty text."""
-    try:
-        return _force_remove_tree(path)
-    except RecursionError:  # Python before 3.13 calls itself for each level of folders
-        if os.geteuid():
-            subprocess.run(["chmod", "-R", "u+rwX", "--", path], capture_output=True, check=False)
-        removing = subprocess.run(["rm", "-rf", "--", path], capture_output=True, check=False)
-        return removing.stderr.decode(errors="replace").partition("\n")[0][-500:]
-
-
-def _force_remove_tree(path: Path) -> str:
     error = _remove_tree(path)
     if not error or not os.geteuid():
         return error
@@ -40,5 +29,5 @@ def _make_accessible(folder: Path) -> None:
 
 def _remove_tree(path: Path) -> str:
     errors: list[str] = []
-    shutil.rmtree(path, onerror=lambda _, where, exc_info: errors.append(f"{where}: {exc_info[1]}"))
+    shutil.rmtree(path, onexc=lambda _, where, error: errors.append(f"{where}: {error}"))
     return errors[0] if path.exists() and errors else ""
