@@ -1,7 +1,5 @@
 """`python -m bench [NAME ...] [--json]`: each module of this folder that has `run()`, against its floor."""
 
-from __future__ import annotations
-
 import argparse
 import importlib
 import json
@@ -64,7 +62,7 @@ def measure_apart(name: str) -> list[dict[str, Any]]:
     done = subprocess.run(command, cwd=FOLDER.parent, stdout=subprocess.PIPE, text=True, check=False)
     try:
         results: list[dict[str, Any]] = json.loads(done.stdout)["results"]
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         print(f"{name} broke with exit code {done.returncode}", file=sys.stderr, flush=True)
         return []
     return results

@@ -8,8 +8,6 @@ the program `nomad` on PATH. DMS_BENCH_TASKS sets the count, and DMS_BENCH_FIGUR
 resource: 113 ms beside 10,000 waiting tasks, and as long beside 10.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -6,8 +6,6 @@ The node runs as root, and the repository is a folder. The figure is the median 
 `DMS_BENCH_BACKUP_MIB` sets the size.
 """
 
-from __future__ import annotations
-
 import os
 import statistics
 import subprocess

@@ -1,7 +1,5 @@
 """A test-bed for measurements: several real sites in namespaces of this machine, joined to each other."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -13,8 +13,6 @@ Each row has 60 requests. `sample_first_factor` and `sample_growth_max` weigh an
 reach all 10,000 providers, and fit in `bid_window_s`.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import statistics

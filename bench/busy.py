@@ -4,8 +4,6 @@ Eight containers would each use every core. A start then takes 1.9 times as long
 rounds with version 1 control groups, where the site sets no weights.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import statistics

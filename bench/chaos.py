@@ -7,8 +7,6 @@ figure is the time from the last fault until all is right; the floor is how long
 broken.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

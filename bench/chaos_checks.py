@@ -1,7 +1,5 @@
 """What must be so after a run of chaos: each check gives sentences, none when all is well."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

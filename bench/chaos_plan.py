@@ -1,7 +1,5 @@
 """What a run of chaos does, from its seed alone: what is submitted, what is broken, and when. Pure."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field
 from typing import Any, Final

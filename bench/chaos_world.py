@@ -1,7 +1,5 @@
 """The world of a run of chaos: an engine and a site of its own, what breaks them, and what watches the engine."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -4,8 +4,6 @@ The floor is the same command for 10 such runs. The request alone, without the s
 and so is the first reading of all runs beside that of the ten.
 """
 
-from __future__ import annotations
-
 import os
 import statistics
 import time

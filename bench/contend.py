@@ -6,8 +6,6 @@ on a file of their own, one transaction a write, as the workers do.
 The result is 34 ms, and the floor 830 ms.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Deployments by the thousand, with allocations and a timeline each, written straight into the database."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator
 from datetime import datetime, timedelta

@@ -6,8 +6,6 @@ The first reading of the event files of ended jobs stands beside TensorBoard's, 
 value of each run: once with its default loader, which is written in Rust, and once with the one in Python.
 """
 
-from __future__ import annotations
-
 import os
 import statistics
 import subprocess

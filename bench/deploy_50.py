@@ -12,8 +12,6 @@ where they do not find each other, is told beside it.
     fifty deployments         12.8 s     11.1 s
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

@@ -1,7 +1,5 @@
 """One container, image local, one node: from sending the POST to the Running event, against `docker run -d`."""
 
-from __future__ import annotations
-
 import shutil
 import statistics
 import subprocess

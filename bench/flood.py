@@ -4,8 +4,6 @@ The peer sends 1,000 messages a second and malformed ones, and holds 500 half-op
 714 ms, and 64 ms without a flood.
 """
 
-from __future__ import annotations
-
 import json
 import statistics
 import subprocess

@@ -6,8 +6,6 @@ library, in a process of their own.
 One line of JSON on stdout says who they are, one when it is over how much they have sent.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import secrets

@@ -6,8 +6,6 @@ milliseconds of CPU, the floor the slowest of the good messages. DMS_BENCH_SEED 
 long.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import sys

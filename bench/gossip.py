@@ -11,8 +11,6 @@ when no host has received anything for QUIET_S. DMS_BENCH_HOSTS sets another num
 No delivery is lost, but many are late: the forty hosts share one process, and would need about three cores.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 import os

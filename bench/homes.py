@@ -1,7 +1,5 @@
 """Sites for measurements in the homes of a test-bed, which is the only place where they may start an iroh endpoint."""
 
-from __future__ import annotations
-
 import json
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """Many libp2p hosts in one loop: ours as a site runs them, with a made-up site behind each, and the bare library's."""
 
-from __future__ import annotations
-
 import functools
 import os
 import secrets

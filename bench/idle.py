@@ -16,8 +16,6 @@ work, and Celery's event loop.
 Release 0.5 saved about 20 MB by hiding optional modules from libraries.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

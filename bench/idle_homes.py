@@ -6,8 +6,6 @@ they are watched.
 It needs root. The ratio is 0.88 for processor time, and 1.24 for memory.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from statistics import mean

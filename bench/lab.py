@@ -9,8 +9,6 @@ days, and all teams want more than their entitlement. A run takes about two minu
 98 % of the cores work while somebody waits, and nobody with waiting jobs is without a start for more than 4.6 days.
 """
 
-from __future__ import annotations
-
 import heapq
 import os
 import random

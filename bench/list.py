@@ -8,8 +8,6 @@ connection is a new one. `queries` is how many queries the one that takes most o
     admin             54 ms            70 ms
 """
 
-from __future__ import annotations
-
 import os
 import statistics
 import sys

@@ -7,8 +7,6 @@ Home is opened eight times a second. During ten floods of 3 s, its 95th percenti
 ten other people log in at their first try. A machine that is overloaded anyway misses the bar.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -4,8 +4,6 @@ Reads windows from its input, one line of seconds each; offers attempts for so l
 addresses, and writes one JSON line with how often each status, with its Retry-After, was answered.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

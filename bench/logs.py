@@ -3,8 +3,6 @@
 The floor is a bare reader of the very file that the log is kept in, in the same run.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import tempfile

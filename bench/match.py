@@ -6,8 +6,6 @@ hundred counts.
 Twenty nodes take 89 ms, and their placement costs 1.14 times as much as the one that a long search finds.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import random

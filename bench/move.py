@@ -6,8 +6,6 @@ figure counts all that the pass reads from both ends: content, lists of files, a
 The files number 16,000, and 1.07 % of the bytes travel in the pause.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time

@@ -12,8 +12,6 @@ PATH. Debian 12's handles each packet by itself: it is several times slower on b
     start of a guest's container              0.70 s    0.69 s without the firewall
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterator

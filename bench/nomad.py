@@ -22,8 +22,6 @@ site stops sixteen of one owner at a time, and meanwhile saves the logs of the s
 end, including any shim of the first `python3` on PATH. `./dms ps` takes 0.20 s, and `nomad job status` 0.06 s.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

@@ -6,8 +6,6 @@ that has only loopback, and the threads that call its API enter that namespace.
 Its configuration also turns off those requests, and the removal of unused images and containers.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import shutil

@@ -6,8 +6,6 @@ usual ones make it slower. Each of the idle notebooks holds a WebSocket to the s
 The first byte takes 0.6 ms, and 0.2 ms through nginx. 200 idle notebooks take 20 MB.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

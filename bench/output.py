@@ -3,8 +3,6 @@
 Bytes a second, from the start of the container until its last byte has been read from the command's stdout.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import statistics

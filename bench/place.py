@@ -7,8 +7,6 @@ site, beside `docker run -d` on that site's engine. DMS_BENCH_FIGURES=place-one 
 The three containers run after 3.9 s, and the floor is 0.49 s.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import statistics

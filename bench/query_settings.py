@@ -3,8 +3,6 @@
 They also work in the code of an earlier release.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

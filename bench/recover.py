@@ -4,8 +4,6 @@ A container counts as adopted when the new worker has taken a sample of it; none
 one look at the 30 by a bare client of the engine.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

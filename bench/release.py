@@ -12,8 +12,6 @@ A run takes five to twelve minutes, and the release installs its browser librari
 Django takes half of a task's processor time to build queries, and no single call stands out.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import tempfile

@@ -4,8 +4,6 @@ A request takes 45 ms, which is 0.71 of the time of release 0.4 and misses the b
 serializer, and a third in reading the rows.
 """
 
-from __future__ import annotations
-
 import statistics
 import time
 from contextlib import closing

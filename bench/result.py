@@ -1,7 +1,5 @@
 """One measured number beside its floor, taken in the same run on the same machine."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

@@ -8,8 +8,6 @@ It needs root. After a boot, the time begins when the lender's site is ready. Th
 and the peak memory of its site (430 to 464 MiB) below that after ordinary starts (529 MiB).
 """
 
-from __future__ import annotations
-
 import os
 import re
 import statistics

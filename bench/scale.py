@@ -9,8 +9,6 @@ and twice with two. `scale-long` takes 986 s, and a task costs the site 133 ms o
 98 % busy, because PostgreSQL and the simulated nodes share them.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """A site for measurements: `./dms up --detach` in a home of its own."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -3,8 +3,6 @@
 The first command starts the shared connection, and takes 1.4 s.
 """
 
-from __future__ import annotations
-
 import statistics
 import subprocess
 import tempfile

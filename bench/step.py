@@ -8,8 +8,6 @@ processor time of `deployment_advance`, which reads the rows, decides, and write
     after one has changed   20 ms             79 ms
 """
 
-from __future__ import annotations
-
 import statistics
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A Docker Engine of a bench's own that is a swarm of one: the machine's own engine joins no swarm."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess
@@ -91,7 +89,7 @@ class Swarm:
             try:
                 self.docker("version", patience_s=10)
                 break
-            except (subprocess.CalledProcessError, subprocess.TimeoutExpired):
+            except subprocess.CalledProcessError, subprocess.TimeoutExpired:
                 if time.monotonic() > limit or self.process.poll() is not None:
                     text = (self.folder / "log").read_text(errors="replace")[-2000:]
                     raise RuntimeError(f"the swarm's engine does not start: {text}") from None

@@ -1,7 +1,5 @@
 """The two figures of `volumes sync` from the bench `work`."""
 
-from __future__ import annotations
-
 from bench.result import Result
 from bench.work import sync_alone
 

@@ -5,8 +5,6 @@ The floor is how often a second the same site answers the cheapest question of t
 The site accepts 19.8 a second, and all 100 run 14 s after the last.
 """
 
-from __future__ import annotations
-
 import json
 import threading
 import time

@@ -12,8 +12,6 @@ The receiver stores verified chunks first, and then writes the files from them. 
 processor time. No process grows by more than 20 MiB on the loopback, or 8 MiB between homes.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -8,8 +8,6 @@ instructions. It sends 27,200 small files a second. Small results are slower, be
 writes each file under another name until it is whole. About half of that time is in the kernel.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Measures things in turns, so that all meet the same machine."""
 
-from __future__ import annotations
-
 import statistics
 import sys
 from collections.abc import Callable, Mapping
@@ -10,7 +8,7 @@ from typing import TypeVar
 Sample = TypeVar("Sample")
 
 
-def take_turns(rounds: int, ways: Mapping[str, Callable[[], Sample]]) -> list[list[Sample]]:
+def take_turns[Sample](rounds: int, ways: Mapping[str, Callable[[], Sample]]) -> list[list[Sample]]:
     """Return the samples of each way. The order alternates, because a later way finds the engine still busy."""
     taken: dict[str, list[Sample]] = {name: [] for name in ways}
     for number in range(rounds):

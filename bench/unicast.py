@@ -1,7 +1,5 @@
 """Signed request and answer between two sites, against a bare HTTP echo of the same bytes in the same run."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

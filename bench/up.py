@@ -6,8 +6,6 @@ the site's applications.
 The site is ready after 3.5 s.
 """
 
-from __future__ import annotations
-
 import os
 import statistics
 import subprocess

@@ -7,8 +7,6 @@ tries the image, and hands the names over. Compose stops the old container first
 updates, under 50 requests a second through the web address.
 """
 
-from __future__ import annotations
-
 import http.client
 import itertools
 import json
@@ -105,7 +103,7 @@ def _version(port: int, headers: dict[str, str]) -> str:
             link.request("GET", "/", headers=headers)
             answer = link.getresponse()
             return answer.read().decode().split()[0] if answer.status == 200 else ""
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return ""
 
 

@@ -3,8 +3,6 @@
 QEMU itself takes 106 MiB.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

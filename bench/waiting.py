@@ -7,8 +7,6 @@ The first costs 147 queries and misses its bar; about half of them create and de
 174. Both are medians of five runs.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from functools import partial

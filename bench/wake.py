@@ -1,7 +1,5 @@
 """The first request to a sleeping service, beside `docker start` and the same request."""
 
-from __future__ import annotations
-
 import json
 import statistics
 import tempfile

@@ -5,8 +5,6 @@ The floor is the figure of one process. The clients and PostgreSQL run on the sa
 With eight clients, one process answers 50 requests a second, and two answer 86.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from concurrent.futures import ThreadPoolExecutor

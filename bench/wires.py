@@ -1,7 +1,5 @@
 """For the bench `network`: throughput and round trip between two network namespaces, and a bare WireGuard tunnel."""
 
-from __future__ import annotations
-
 import json
 import os
 import secrets

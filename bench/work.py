@@ -4,8 +4,6 @@ The peers are OpenSSH 9.2 and rsync over it. A second sync, with 1 % of the file
 1,782 MiB/s. The peak memory of the web process grows by 11 MiB during the bench.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

@@ -1,7 +1,5 @@
 """The read-only admin pages of identities, anchors and the audit log. Changes need a behavior."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 

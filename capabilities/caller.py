@@ -1,7 +1,5 @@
 """The caller of a web request: their identity and address, and whether they use the command line or REST."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from capabilities.models import Identity

@@ -1,7 +1,5 @@
 """A model field whose choices are not binding."""
 
-from __future__ import annotations
-
 from copy import copy
 from typing import TYPE_CHECKING, Any, Self
 

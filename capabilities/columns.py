@@ -1,7 +1,5 @@
 """Migration operations that Django lacks."""
 
-from __future__ import annotations
-
 from copy import copy
 from typing import Any
 

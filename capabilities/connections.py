@@ -1,7 +1,5 @@
 """Each thread has its own connection to the database, and PostgreSQL accepts only a hundred."""
 
-from __future__ import annotations
-
 from django.db import connection
 
 

@@ -1,7 +1,5 @@
 """The tables of identities, tokens, anchors and the audit log. The `rules` folders decide what they allow."""
 
-from __future__ import annotations
-
 from django.conf import settings
 from django.db import models
 from django.utils import timezone

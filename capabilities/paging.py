@@ -4,8 +4,6 @@ With a plain `OFFSET`, a database reads and joins every row before the page. Tha
 long documents.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from django.core.paginator import Page, Paginator

@@ -5,8 +5,6 @@ killed, the next sweep continues. SQLite reuses the freed space: the file keeps 
 not grow with age.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Reads the capability context of this site, the tokens of a DID, and the rows that an identity may see."""
 
-from __future__ import annotations
-
 import threading
 from dataclasses import dataclass
 from typing import Any

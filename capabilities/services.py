@@ -1,7 +1,5 @@
 """Writes identities, tokens, revocations and root anchors, and decides what an identity may do (`authorize`)."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable
 from datetime import timedelta

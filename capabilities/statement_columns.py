@@ -3,8 +3,6 @@
 The copy serves searches and the released text fields of the API. Rows of earlier releases have only that.
 """
 
-from __future__ import annotations
-
 from django.db import models
 
 from capabilities.rules.statements import JsonValue, Statement, load_statement

@@ -3,8 +3,6 @@
 mkdocs.yml names this file.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from html import escape

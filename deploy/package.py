@@ -3,8 +3,6 @@
 Its static files are made here, too. hatchling loads this file for `pip install` and `pip wheel`.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The admin pages of deployments. They change things only by invoking behaviors."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """REST resources of deployments and their timelines."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import asdict
 from datetime import UTC

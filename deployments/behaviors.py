@@ -1,7 +1,5 @@
 """Behaviors of deployments: submit, list, inspect, read logs, shut down, delete, and set the team."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from django.db import transaction

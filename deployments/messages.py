@@ -1,7 +1,5 @@
 """Requests and responses of the behaviors of deployments. Their members have the names that the original uses."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any, Literal, TypedDict
 

@@ -1,7 +1,5 @@
 """The rules for how long rows of deployments are kept."""
 
-from __future__ import annotations
-
 from django.db.models import Exists, OuterRef, Q
 
 from capabilities.config.numbers import NUMBERS

@@ -1,7 +1,5 @@
 """Queries for deployments and their rows. People get rows only through the functions `..._visible_to`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from functools import lru_cache
@@ -386,7 +384,7 @@ def get_allocation_by_name(deployment: Deployment, name: str, *, replaced: bool 
     return match
 
 
-def select_related_version(rows: QuerySet[Row]) -> QuerySet[Row]:
+def select_related_version[Row: (Deployment, Allocation)](rows: QuerySet[Row]) -> QuerySet[Row]:
     """Read the number of each row's version in the same query, without its documents."""
     return rows.select_related("version").defer(
         "version__source", "version__ensemble", "version__compose_file"

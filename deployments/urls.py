@@ -1,7 +1,5 @@
 """Pages of deployments."""
 
-from __future__ import annotations
-
 from django.urls import path
 
 from deployments import views

@@ -1,7 +1,5 @@
 """Pages of deployments. They show what the person may see, and change things only by invoking behaviors."""
 
-from __future__ import annotations
-
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
 from django.http import HttpRequest, HttpResponse

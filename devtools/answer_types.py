@@ -1,7 +1,5 @@
 """Makes the stub that tells mypy the members of each answer that the command line reads."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Final

@@ -3,8 +3,6 @@
 uv run --no-project --with tensorboard python devtools/event_format.py
 """
 
-from __future__ import annotations
-
 from importlib import import_module
 from pathlib import Path
 

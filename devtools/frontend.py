@@ -3,8 +3,6 @@
 Both skip the files that are listed in frontend_exemptions.txt.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import platform

@@ -1,7 +1,5 @@
 """The linter's rule about wording: sentences in the code name their subject."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The command `dms` of an installed package, also `python -m dmsweb`. A checkout has `./dms` instead."""
 
-from __future__ import annotations
-
 import os
 import sys
 from typing import NoReturn

@@ -1,7 +1,5 @@
 """The site of the admin panel, with its own first page and the login of the dashboard."""
 
-from __future__ import annotations
-
 from django.contrib import admin
 from django.contrib.admin import apps
 from django.http import HttpRequest, HttpResponse

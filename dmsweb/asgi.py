@@ -1,7 +1,5 @@
 """The ASGI application: services on their own hosts, the site's pages and REST, and WebSockets of its own pages."""
 
-from __future__ import annotations
-
 import os
 
 from django.core.asgi import get_asgi_application

@@ -1,7 +1,5 @@
 """Django's Redis cache, for a Redis that may be away at any time and that worker nodes can write to."""
 
-from __future__ import annotations
-
 import json
 import logging
 import time

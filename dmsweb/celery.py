@@ -1,8 +1,6 @@
 """The Celery application: `celery -A dmsweb worker`. Tasks only wake workers, so they may get lost; they have no
 results."""
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

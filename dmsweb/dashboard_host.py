@@ -7,8 +7,6 @@ random and stays on this machine: a workload's page cannot send the browser to a
 Programs stay where they are. They visit no workload by accident, and many cannot resolve names below localhost.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 

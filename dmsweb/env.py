@@ -1,7 +1,5 @@
 """Typed readers of environment variables, whose errors name the variable."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

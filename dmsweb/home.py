@@ -6,8 +6,6 @@ db/       SQLite databases        run/  pid files, sockets, process table
 log/      a file for each process     work/ volumes, logs and sandboxes of allocations
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import secrets

@@ -6,8 +6,6 @@ of a cookie prevents it. So the cookie holds the session's key encrypted for the
 a workload or its owner.
 """
 
-from __future__ import annotations
-
 from base64 import urlsafe_b64encode
 from collections.abc import MutableMapping
 from contextlib import suppress

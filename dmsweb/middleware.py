@@ -1,7 +1,5 @@
 """Middleware for every request: request ids, security headers, and pages for refusals."""
 
-from __future__ import annotations
-
 import re
 import uuid
 from collections.abc import Callable

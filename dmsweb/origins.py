@@ -4,8 +4,6 @@ Another port of the same host is another server, and on this machine often a wor
 it is the same site, so only the origin distinguishes its pages from those of the dashboard.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, NamedTuple

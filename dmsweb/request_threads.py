@@ -4,8 +4,6 @@ Django would start a thread for each request and connect anew, which nearly doub
 no pool of connections for SQLite.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -79,7 +77,7 @@ def limit_database_requests(application: Application) -> Application:
     return ConcurrencyLimitMiddleware(application) if connection.vendor == "postgresql" else application
 
 
-async def run_in_request_thread(work: Callable[..., Result], *arguments: object) -> Result:
+async def run_in_request_thread[Result](work: Callable[..., Result], *arguments: object) -> Result:
     """Run work that reads the database in such a thread, and return its result."""
     with borrow_request_thread() as thread:
         return await asyncio.get_running_loop().run_in_executor(thread, work, *arguments)

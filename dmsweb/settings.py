@@ -4,8 +4,6 @@ Environment: DMS_HOME, DATABASE_URL (postgresql://...; default SQLite in the hom
 embedded Redis' private socket), DMS_ALLOWED_HOSTS, DMS_PUBLIC_URL (https://... behind a proxy), DMS_DEBUG.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from typing import Any

@@ -1,7 +1,5 @@
 """Routes of the site: pages of each app, REST under /api/v1/, the admin, health."""
 
-from __future__ import annotations
-
 from django.contrib import admin
 from django.urls import URLPattern, URLResolver, include, path
 

@@ -1,7 +1,5 @@
 """Preparation of a process before it serves requests."""
 
-from __future__ import annotations
-
 from django.urls import get_resolver
 
 from capabilities.config.garbage_collection import pause_gc_while_loading

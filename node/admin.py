@@ -1,7 +1,5 @@
 """The admin of nodes, their ledger, samples, events and nonces."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

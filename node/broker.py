@@ -1,7 +1,5 @@
 """Clients of the site's Redis, for what is neither a task nor in the cache."""
 
-from __future__ import annotations
-
 from django.conf import settings
 from redis import Redis
 

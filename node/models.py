@@ -1,7 +1,5 @@
 """Nodes and their offers, reservations, ports, samples, events and nonces."""
 
-from __future__ import annotations
-
 import uuid
 from typing import ClassVar
 

@@ -1,8 +1,6 @@
 """Interfaces to the outside that this package needs and `workers` provides (`workers.apps` registers them at
 start)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol, TypedDict, runtime_checkable

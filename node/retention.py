@@ -1,7 +1,5 @@
 """How long the rows about nodes are kept."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from django.db.models import Q

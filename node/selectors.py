@@ -1,7 +1,5 @@
 """Reads of nodes, and the rows of this package that an identity may see."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Pages of nodes."""
 
-from __future__ import annotations
-
 from django.urls import path
 
 from node.capability import views as views_capability

@@ -5,8 +5,6 @@ it. So a failure to publish is logged and never reaches the caller. A command li
 stopped site has no worker to wake, and does not complain.
 """
 
-from __future__ import annotations
-
 import contextvars
 import logging
 import os

@@ -5,8 +5,6 @@ fast password hasher, static files without a manifest, an in-memory broker, cach
 that ask for no Redis.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import uuid

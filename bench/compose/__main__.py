@@ -1,7 +1,5 @@
 """`python -m bench.compose FOLDER [--deploy] [--only NAME]`."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import tempfile

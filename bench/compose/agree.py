@@ -1,7 +1,5 @@
 """`python -m bench.compose.agree CHECKOUT`: read the cases of compose-go's tests here and with Docker Compose."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import re

@@ -1,7 +1,5 @@
 """A Debian with the databases and servers that compose files mostly need. All images share it."""
 
-from __future__ import annotations
-
 import subprocess
 import tempfile
 from collections.abc import Callable, Sequence

@@ -4,8 +4,6 @@
 read the files as Compose does if they and that print give the same ensemble, and no more is listed for the print.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """The compose files in the Go tests of a checkout of compose-go, the library with which Docker Compose reads them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Build one image: the real program, or a stand-in with the entrypoint, user, volumes and check of the public image."""
 
-from __future__ import annotations
-
 import fnmatch
 import hashlib
 import io

@@ -1,7 +1,5 @@
 """The images that the compose files of a folder name, with the ports that each of them publishes."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Deploy a compose file as a person does, and ask every port that it names."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -25,8 +25,6 @@ It needs root. `DMS_BENCH_FIGURES=loop-own,loop-home` measures only those figure
 the data, and `DMS_BENCH_ROUNDS` the number of turns. With `--release`, the sites run that commit.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import tempfile
@@ -102,7 +100,7 @@ class LoopBench:
         """Turn an error into a failed row, so that the other rows are kept."""
         try:
             yield
-        except (Exception, pytest.skip.Exception):  # noqa: BLE001 - the tests' helpers skip if a download fails
+        except Exception, pytest.skip.Exception:  # noqa: BLE001 - the tests' helpers skip if a download fails
             traceback.print_exc()
             self.results.append(Result(f"{name}-broken", 0, 0, "s", passed=False))
 

@@ -1,7 +1,5 @@
 """The stand-in for the official Python image, and a local index for the projects' packages."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A Python project, and the times of one run after an edit of its script."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import statistics

@@ -1,7 +1,5 @@
 """Ray Jobs on one machine. Ray's ports run any code, so it has a token and a network namespace with loopback alone."""
 
-from __future__ import annotations
-
 import json
 import secrets
 import subprocess

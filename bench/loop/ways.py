@@ -1,7 +1,5 @@
 """Runs a project with dmsweb, and by hand with rsync and Docker."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from dataclasses import dataclass

@@ -16,8 +16,6 @@ Sockets, processor time, the losses of libp2p and databases are not simulated. T
 one message in a hundred takes more than 160 ms. The same `--seed` gives the same run.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from dataclasses import replace

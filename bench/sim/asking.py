@@ -4,8 +4,6 @@ How long a request takes to each provider is the shortest way through a random m
 with its own delay and loss. Answers go straight back, over a transport that repeats what is lost.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 import random

@@ -1,7 +1,5 @@
 """Worker nodes that only answer their orders. The site cannot tell them from machines on which all ends at once."""
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from uuid import UUID

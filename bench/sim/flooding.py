@@ -15,8 +15,6 @@ second occurrence.
     20         forged     0.16 s                     3
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ Each runs a service and a few tasks a day on the machines of the others, with de
 a task keeps its progress through an eviction, as with a checkpoint, and loses it when its machine is switched off.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence

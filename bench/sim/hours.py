@@ -11,8 +11,6 @@ s apart. The orchestrator of a service needs a machine that stays up: a provider
 cut link, so it ends the service with the lease.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass
 

@@ -3,8 +3,6 @@
 Delays are log-normal, and connections open on demand.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from dataclasses import dataclass

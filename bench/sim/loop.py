@@ -1,7 +1,5 @@
 """Simulated time: events in order, those of one moment in the order in which they were asked for."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable
 from typing import Any

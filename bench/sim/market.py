@@ -3,8 +3,6 @@
 Prices are random. Load, speed and kept promises are equal on all machines.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ start gets 28 % of the bids. Sampling does not prevent that; capabilities and ke
 then refuse are left out of the following rounds of that ensemble, and their next bids cost more.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """For how long each service ran, in how many places at once."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from node.machine.rules.resources import Resources

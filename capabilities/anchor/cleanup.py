@@ -1,7 +1,5 @@
 """Removal of anchors that give rights which the person who added them no longer has."""
 
-from __future__ import annotations
-
 import time
 
 from capabilities.anchor.rules.context import decide_access

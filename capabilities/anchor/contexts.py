@@ -10,8 +10,6 @@ The context of a hardware wallet is called `ledger:<account>`; `ledger` and `led
 device is needed when the context is created and for signatures, and for nothing else.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import secrets

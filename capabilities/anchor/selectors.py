@@ -1,7 +1,5 @@
 """Reads the anchors of a context for pages: the newest of each kind and their number."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from dataclasses import dataclass
 from datetime import datetime

@@ -3,8 +3,6 @@
 Each name is read once, together with many others. A row without a name appears by its key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any

@@ -7,8 +7,6 @@ services need no code for it. Without an open recorder, nothing is noted and no 
 Changes that a worker makes later are not recorded here. They appear on the timeline of the deployment or node.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
@@ -146,7 +144,7 @@ def pop_recorded_changes() -> list[dict[str, Any]]:
     return recorder.document()
 
 
-def register_recorded_model(model: type[Model]) -> type[Model]:
+def register_recorded_model[Model: models.Model](model: type[Model]) -> type[Model]:
     """Declare that changes of a model's rows are recorded, except bytes, secrets and the fields in `not_recorded`.
 
     An entry names a row by its primary key, or by the field that the model's `recorded_key` names.

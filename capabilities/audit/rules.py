@@ -7,8 +7,6 @@ can tell an expired entry from a removed one.
 The seals cannot show that the newest of them were removed. To notice that, keep the digest of the last seal elsewhere.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import math

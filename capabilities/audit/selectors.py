@@ -1,7 +1,5 @@
 """Reads filtered entries of the audit log without loading all of it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator
 from datetime import UTC

@@ -1,7 +1,5 @@
 """Seals the audit log every few seconds, and verifies it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from datetime import timedelta

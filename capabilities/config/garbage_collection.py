@@ -1,7 +1,5 @@
 """Settings of Python's garbage collector for the time when a process loads its code, and for afterwards."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ The defaults are the original's if it has one. The environment variable `DMS_<NA
 the variable is not a number, the program does not start and names the variable.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
@@ -705,7 +703,7 @@ class Numbers(BidNumbers):
                 _refuse_former_variable(name, environ)
                 continue
             try:
-                values[field.name] = int(text) if field.type == "int" else float(text)
+                values[field.name] = int(text) if field.type is int else float(text)
             except ValueError:
                 raise ValueError(f"{name}={text!r} is not a number; unset it or give a number") from None
         # One of the two without the other could let work run twice.

@@ -1,7 +1,5 @@
 """The settings of the open network and of bids, a part of `capabilities.config.numbers`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

@@ -8,8 +8,6 @@ The key `dms` speaks for the site, or on a worker node for that node. A host tha
 that name, and the key of its own node beside it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os
@@ -129,7 +127,7 @@ def unseal_secret(sealed: bytes, purpose: bytes = PURPOSE) -> bytes:
     """Return the secret that `seal_secret` sealed. Raises Refusal if another site's key sealed it."""
     try:
         return AESGCM(_derive_site_key()).decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], purpose)
-    except (InvalidTag, ValueError):
+    except InvalidTag, ValueError:
         raise Refusal(
             "key_not_readable",
             "a secret in the database was sealed with another site key than the one in secrets/site",

@@ -1,7 +1,5 @@
 """Token buckets in the cache: all processes together may spend a burst, and then at a steady rate."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A lock in the cache, under which a process reads a count and writes it back."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ until when. A thread renews the leases of its process. So what a killed process 
 was wiped fills again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import logging

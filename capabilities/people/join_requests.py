@@ -1,7 +1,5 @@
 """Requests to join an organisation that is open to them. Its owners and admins answer."""
 
-from __future__ import annotations
-
 from typing import TypedDict
 
 from django.db.models import QuerySet

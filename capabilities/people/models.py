@@ -1,7 +1,5 @@
 """The tables of roles, organisations and teams, and of the people who have or belong to them."""
 
-from __future__ import annotations
-
 from django.db import models
 from django.utils import timezone
 

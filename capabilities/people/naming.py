@@ -6,8 +6,6 @@ then means nobody else's. Deleting needs the owner's name or an id. Things witho
 `require_unique`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, TypeVar
 
@@ -24,7 +22,7 @@ TEAM_PREFIX: Final = "team:"
 CHOICES_SHOWN_MAX: Final = 5
 
 
-def filter_by_owned_name(
+def filter_by_owned_name[Row: Model](
     rows: QuerySet[Row],
     identity: Identity,
     key: str,
@@ -74,7 +72,9 @@ def require_owner_in_name(identity: Identity, key: str, owner: Identity | None, 
         )
 
 
-def pick_by_owner(by_owner: Mapping[str, Match], identity: Identity, stored_owner: str = "") -> list[Match]:
+def pick_by_owner[Match](
+    by_owner: Mapping[str, Match], identity: Identity, stored_owner: str = ""
+) -> list[Match]:
     """Apply the rule of `called` to loaded things of one name. More than one result means that it is ambiguous."""
     owner = stored_owner or make_owner_key(identity)
     if owner in by_owner:
@@ -82,7 +82,7 @@ def pick_by_owner(by_owner: Mapping[str, Match], identity: Identity, stored_owne
     return [] if stored_owner else list(by_owner.values())
 
 
-def require_unique(
+def require_unique[Match](
     matches: Iterable[Match], name: str, *, what: str, spell: Callable[[Match], str], code: str = "ambiguous"
 ) -> Match | None:
     """Return the only match of a name, or None. Raise Refusal for several; `spell` says what to type for each."""

@@ -1,7 +1,5 @@
 """Replaces the DIDs in a refusal with the names that this site knows for them."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterator

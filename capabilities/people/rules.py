@@ -4,8 +4,6 @@ A person who gets a role gets a token for its capabilities. Only this token give
 do not know the role's name.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass

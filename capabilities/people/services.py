@@ -1,7 +1,5 @@
 """Reads and changes organisations and teams, and checks who may do so."""
 
-from __future__ import annotations
-
 import re
 from typing import TypedDict
 

@@ -1,7 +1,5 @@
 """Replaces a file so that readers see either its old or its new content. The launcher uses this, too."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Pauses that grow with each retry. Standard library only, because the launcher uses it."""
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

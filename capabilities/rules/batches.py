@@ -1,7 +1,5 @@
 """Cuts a stream of items into lists, as `itertools.batched` does from Python 3.12 on."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import TypeVar
@@ -9,7 +7,7 @@ from typing import TypeVar
 Item = TypeVar("Item")
 
 
-def split_into_batches(items: Iterable[Item], size: int) -> Iterator[list[Item]]:
+def split_into_batches[Item](items: Iterable[Item], size: int) -> Iterator[list[Item]]:
     """Yield lists of `size` items; the last may have fewer."""
     rest = iter(items)
     while batch := list(islice(rest, size)):

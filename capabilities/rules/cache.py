@@ -1,16 +1,14 @@
 """A bounded cache that drops the least recently used entry."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from threading import Lock
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 Key = TypeVar("Key")
 Value = TypeVar("Value")
 
 
-class LruCache(Generic[Key, Value]):
+class LruCache[Key, Value]:
     """A cache of at most `size` entries that threads may share. An entry with a weight counts as so many."""
 
     def __init__(self, size: int) -> None:

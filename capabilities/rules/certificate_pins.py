@@ -1,7 +1,5 @@
 """Certificate pinning for sites and clients. A pin is a certificate's SHA-256 in hex; a link ends in `#sha256=PIN`."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 import ssl

@@ -1,7 +1,5 @@
 """Recognizes the errors of a database that is busy or away. They are no bugs, and the request may be repeated."""
 
-from __future__ import annotations
-
 import sqlite3
 from typing import Final
 

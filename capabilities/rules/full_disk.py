@@ -3,8 +3,6 @@
 A full disk is not an error of the program. The step that met it has failed and is repeated later.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -13,8 +13,6 @@ U+FFFD, as in Go. The signature of such a text covers what Go writes after readi
 escape. Keeping the escape would break the signature, and refusing it would refuse messages that the original accepts.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from binascii import Error as Base64Error

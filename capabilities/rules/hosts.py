@@ -1,7 +1,5 @@
 """Names and addresses of machines. Standard library only, because the launcher uses it."""
 
-from __future__ import annotations
-
 import hmac
 import re
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address

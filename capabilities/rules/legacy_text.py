@@ -3,8 +3,6 @@
 Their wording must not change. New facts get a field or a code instead.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 # Allocation.desired_reason

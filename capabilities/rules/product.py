@@ -4,8 +4,6 @@ The package `dmsweb` holds the other rooms, the templates and the static files i
 one name to an environment. Standard library only.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Final

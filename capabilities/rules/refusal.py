@@ -4,8 +4,6 @@ Every refusal in the product is an instance of `Refusal`. It becomes an RFC 9457
 reply (actors), a sentence (pages) or an exit code (command line).
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass

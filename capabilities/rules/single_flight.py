@@ -1,15 +1,13 @@
 """Lets coroutines that need the same result at the same time share one call."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 Result = TypeVar("Result")
 
 
-class SingleFlight(Generic[Result]):
+class SingleFlight[Result]:
     """The calls that are under way, by their keys. It keeps neither a result nor an error after the end of a call."""
 
     def __init__(self) -> None:

@@ -1,7 +1,5 @@
 """Lets a batch read once what all its members ask, such as the nodes of the site or the quota of an owner."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -24,7 +22,7 @@ def cache_reads() -> Iterator[None]:
         _answers.reset(token)
 
 
-def read_once(read: Callable[[*Arguments], Answer]) -> Callable[[*Arguments], Answer]:
+def read_once[*Arguments, Answer](read: Callable[[*Arguments], Answer]) -> Callable[[*Arguments], Answer]:
     """Keep the answers of a function during a snapshot. Callers must not change them."""
 
     @wraps(read)
@@ -38,7 +36,9 @@ def read_once(read: Callable[[*Arguments], Answer]) -> Callable[[*Arguments], An
     return remembering
 
 
-def read_in_groups(read: Callable[[Sequence[Subject]], Sequence[Answer]]) -> Callable[[Subject], Answer]:
+def read_in_groups[Subject: Hashable, Answer](
+    read: Callable[[Sequence[Subject]], Sequence[Answer]],
+) -> Callable[[Subject], Answer]:
     """Turn a function with one answer for each of several subjects into a `read_once` function of one subject.
 
     The first call for a subject reads its whole group; see `group_reads`.

@@ -7,8 +7,6 @@ A field is a `str`, `int`, `float`, `bool`, `datetime`, enum, frozen dataclass o
 these, or `X | None`.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import importlib
 import pkgutil
@@ -22,7 +20,6 @@ from typing import (
     Any,
     ClassVar,
     Self,
-    TypeAlias,
     TypedDict,
     TypeVar,
     dataclass_transform,
@@ -31,7 +28,7 @@ from typing import (
     get_type_hints,
 )
 
-JsonValue: TypeAlias = "str | int | float | bool | list[JsonValue] | dict[str, JsonValue] | None"
+type JsonValue = "str | int | float | bool | list[JsonValue] | dict[str, JsonValue] | None"
 ValueT = TypeVar("ValueT")
 StatementT = TypeVar("StatementT", bound="Statement")
 
@@ -116,7 +113,7 @@ def load_statement(code: object, fields: object, text: str) -> Statement:
     """
     try:
         loaded: Statement = _load_value(Statement, {"code": code, "fields": fields})
-    except (TypeError, ValueError, RecursionError):
+    except TypeError, ValueError, RecursionError:
         return PlainText(text)
     return loaded
 
@@ -181,7 +178,7 @@ def _require_type(value: object, expected: type | tuple[type, ...]) -> Any:
     return value
 
 
-def _find_values(value: object, value_type: type[ValueT]) -> Iterator[ValueT]:
+def _find_values[ValueT](value: object, value_type: type[ValueT]) -> Iterator[ValueT]:
     if isinstance(value, value_type):
         yield value
     elif isinstance(value, tuple):
@@ -192,7 +189,7 @@ def _find_values(value: object, value_type: type[ValueT]) -> Iterator[ValueT]:
             yield from _find_values(getattr(value, field.name), value_type)
 
 
-def _replace_values(value: Any, value_type: type[ValueT], change: Callable[[ValueT], ValueT]) -> Any:
+def _replace_values[ValueT](value: Any, value_type: type[ValueT], change: Callable[[ValueT], ValueT]) -> Any:
     if isinstance(value, value_type):
         return change(value)
     if isinstance(value, tuple):

@@ -4,8 +4,6 @@ So the first to come gets half of a supply, the next a quarter, and there is alw
 many hold their whole part at once. The rule needs no setting for each person, and nobody's part lies idle.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ The library reads in a thread of its own while the caller writes, but OpenSSL fo
 threads at once. With TLS 1.3, session tickets arrive just as the request is written, and that can lose the request.
 """
 
-from __future__ import annotations
-
 import math
 import selectors
 import socket

@@ -5,8 +5,6 @@
 2026-01-31              the beginning of a day
 """
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """Numbers with units: sizes in bytes, clock speeds in hertz, durations in nanoseconds, all exact integers."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from decimal import ROUND_CEILING, Decimal

@@ -1,7 +1,5 @@
 """Lists of `NAME=value` entries, the form in which containers and ensembles keep their environment."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 
 

@@ -1,7 +1,5 @@
 """The version of this software, and its comparison with the versions of other sites."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Delegates the tokens that a context has received, by issuing new tokens chained to its provide anchors."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 

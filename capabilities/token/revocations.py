@@ -7,8 +7,6 @@ is limited. Each known issuer has its own limit; revocations by unknown issuers 
 limit.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections import defaultdict

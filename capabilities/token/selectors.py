@@ -1,7 +1,5 @@
 """Arranges the tokens that this site issued into delegation trees, with the state of each token."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass, field

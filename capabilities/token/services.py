@@ -1,7 +1,5 @@
 """Renews grants, and finds those that expire soon."""
 
-from __future__ import annotations
-
 import time
 from datetime import datetime, timedelta
 from typing import Any, Final

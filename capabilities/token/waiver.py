@@ -4,8 +4,6 @@ A waiver is a revocation signed by the holder, with issuer and subject swapped. 
 store and forward it as the revocation of an unknown token.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from django.utils import timezone

@@ -1,7 +1,5 @@
 """Interfaces that this package calls and `workers` implements; `workers.apps` registers them at start."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager

@@ -4,8 +4,6 @@ The ensemble in a message applies only to the instances that the message creates
 a later message changes neither what it runs nor how much quota it uses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta

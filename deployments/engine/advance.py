@@ -4,8 +4,6 @@ Any number of processes may call it at any time. It locks the deployments' rows,
 workers after the commit. A repeated call is harmless, so a lost message only delays a deployment until the next sweep.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field, replace

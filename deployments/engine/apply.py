@@ -1,7 +1,5 @@
 """Writes plans to the database, and wakes the workers that act on them. It makes no decisions."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta

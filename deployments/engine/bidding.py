@@ -1,7 +1,5 @@
 """Applies the two placement actions: running a bidding round, and committing its winning bids."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence, Set
 from dataclasses import replace
 from datetime import datetime

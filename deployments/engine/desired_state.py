@@ -3,8 +3,6 @@
 Each writes the desired state on this site, wherever the allocation runs. The engine then acts on it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Predicts how an action changes the facts. This must match what `apply` writes to the database."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from datetime import datetime, timedelta

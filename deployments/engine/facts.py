@@ -3,8 +3,6 @@
 It holds both the desired state and the state that nodes have reported. `observe` loads it from the database.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Predicts what `reconcile` would do with a deployment, and describes what it waits for. It has no side effects."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime

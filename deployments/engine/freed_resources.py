@@ -1,7 +1,5 @@
 """The consequences when resources of a node are freed: queued deployments may start, and a drain may be complete."""
 
-from __future__ import annotations
-
 from typing import Any
 from uuid import UUID
 

@@ -3,8 +3,6 @@
 The caller holds the deployment's row lock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import datetime
 

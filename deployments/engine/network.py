@@ -1,7 +1,5 @@
 """Keeps the private network of a deployment in sync with its instances."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from deployments.access.subnet.orchestrator import SubnetOutcome, reconcile_subnet

@@ -3,8 +3,6 @@
 This runs whenever an instance starts, so the usual case costs one query. Other facts are loaded only when needed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime

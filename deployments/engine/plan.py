@@ -1,7 +1,5 @@
 """The plan of one step: its actions, each with its reason, and the status that follows."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import ClassVar

@@ -1,7 +1,5 @@
 """Previews the engine's plans for users, for an unsubmitted ensemble or a deployment. Writes nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import datetime, timedelta
 

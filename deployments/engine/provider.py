@@ -1,7 +1,5 @@
 """The provider's side: stores an orchestrator's request as a job's desired state, and reconciles the job."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 

@@ -4,8 +4,6 @@ This is pure: it reads no database and no clock. It depends on the current state
 any time and any number of times. docs/development/engine.md lists its six invariants.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from datetime import datetime
 from typing import Final

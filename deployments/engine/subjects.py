@@ -1,7 +1,5 @@
 """The components of `DeploymentFacts`: machines, instances, parts on other sites, jobs and updates."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta

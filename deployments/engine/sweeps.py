@@ -1,7 +1,5 @@
 """Queries for the periodic sweeps, which advance deployments after a lost message or a timeout."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 from django.db.models import Case, Exists, F, OuterRef, Q, QuerySet, When

@@ -1,7 +1,5 @@
 """A provider resumes an evicted job by itself, because the job's site may be off when the machine is free again."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from django.db import transaction

@@ -1,7 +1,5 @@
 """Previews where an update would place the changed allocations, and which would have downtime. Writes nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Checks whether an exec session, or what an ssh session has left running, may go on."""
 
-from __future__ import annotations
-
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.access.exec.selectors import AllocationEndedError, find_stop_reason

@@ -3,8 +3,6 @@
 It is not stored, so it always matches the rows, whether a worker of this site or a report of another site changed them.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from uuid import UUID
 

@@ -1,7 +1,5 @@
 """Queries for arrays."""
 
-from __future__ import annotations
-
 from django.db.models import Q, QuerySet
 
 from capabilities.models import Identity

@@ -1,9 +1,6 @@
 """Allocations, their attempts, their resource samples, and the tombstones of deleted ones."""
 
-from __future__ import annotations
-
 from datetime import datetime
-from typing import TypeAlias
 
 from django.db import models
 from django.db.models import F, Q
@@ -115,7 +112,7 @@ class Allocation(Recorded):
         "desired_reason": "desired_why",
     }
 
-    Status: TypeAlias = states.AllocationStatus
+    type Status = states.AllocationStatus
 
     id = models.CharField(
         "ID",

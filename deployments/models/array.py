@@ -1,7 +1,5 @@
 """Arrays and their tasks. A task gets a deployment only when it is submitted to the queue."""
 
-from __future__ import annotations
-
 from django.db import models
 from django.utils import timezone
 

@@ -1,7 +1,5 @@
 """The models of bid requests and bids, both sent and received."""
 
-from __future__ import annotations
-
 from django.db import models
 from django.utils import timezone
 

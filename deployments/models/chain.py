@@ -1,7 +1,5 @@
 """Dependencies that delay the placement of a deployment or an array."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from django.db import models

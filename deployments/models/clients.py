@@ -1,7 +1,5 @@
 """The computers that people have connected to the private network of a deployment."""
 
-from __future__ import annotations
-
 import secrets
 
 from django.db import models

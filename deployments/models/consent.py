@@ -1,7 +1,5 @@
 """Consent between sites: which sites users accept, and whether this site lends its machines."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from uuid import UUID
 

@@ -3,8 +3,6 @@
 Amounts are text, because SQLite stores decimals as binary fractions.
 """
 
-from __future__ import annotations
-
 from functools import cached_property
 
 from django.db import models

@@ -1,9 +1,7 @@
 """The models of deployments and their timelines."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
-from typing import Any, TypeAlias
+from typing import Any
 
 from django.db import models
 from django.utils import timezone
@@ -78,7 +76,7 @@ class Deployment(StatedReason, Recorded):
         "first_checkpoints",
     )
 
-    Status: TypeAlias = states.Status
+    type Status = states.Status
 
     id = models.CharField(
         "ID",

@@ -1,7 +1,5 @@
 """Exec sessions: commands that people run inside allocations."""
 
-from __future__ import annotations
-
 import uuid
 
 from django.db import models

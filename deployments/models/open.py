@@ -1,7 +1,5 @@
 """Web addresses of services, with the browser sessions and service tokens that give access to them."""
 
-from __future__ import annotations
-
 from django.db import models
 from django.utils import timezone
 

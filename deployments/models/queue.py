@@ -1,9 +1,6 @@
 """Fair-share groups of the queue, and schedules with their runs."""
 
-from __future__ import annotations
-
 import secrets
-from typing import TypeAlias
 
 from django.db import models
 from django.utils import timezone
@@ -265,7 +262,7 @@ class ScheduleRun(StatedReason):
     deployment. A refused start of a service is tried again while its hours last.
     """
 
-    State: TypeAlias = RunState
+    type State = RunState
 
     schedule = models.ForeignKey(
         Schedule,

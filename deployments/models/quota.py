@@ -1,7 +1,5 @@
 """The limits on what one account may use."""
 
-from __future__ import annotations
-
 from django.db import models
 
 from capabilities.audit.recorder import Recorded

@@ -1,7 +1,5 @@
 """The models of parts and jobs: the orchestrator's and the provider's record of the same part of a deployment."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from django.db import models

@@ -1,7 +1,5 @@
 """The shells that people have opened in their failed or stopped jobs."""
 
-from __future__ import annotations
-
 from django.db import models
 
 from deployments.models.allocation import Allocation

@@ -1,7 +1,5 @@
 """The private network of a deployment: the orchestrator's plan, and the part that each node of this site has in it."""
 
-from __future__ import annotations
-
 from django.db import models
 from django.utils import timezone
 

@@ -1,7 +1,5 @@
 """The resources that deployments have used and freed, and the requests that they have answered."""
 
-from __future__ import annotations
-
 from django.db import models
 
 from capabilities.models import Identity

@@ -1,7 +1,5 @@
 """Deployment versions, updates between versions, and the webhooks that trigger updates."""
 
-from __future__ import annotations
-
 import uuid
 from typing import Any
 

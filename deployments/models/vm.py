@@ -1,7 +1,5 @@
 """Disk images that the site keeps under a name."""
 
-from __future__ import annotations
-
 from django.db import models
 from django.utils import timezone
 

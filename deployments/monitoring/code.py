@@ -1,7 +1,5 @@
 """The code that a script's job runs: the commit of its project, and the versions of its packages."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

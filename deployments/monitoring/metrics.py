@@ -1,7 +1,5 @@
 """Prometheus metrics of deployments, allocations, and the room on the site's machines."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import timedelta
 

@@ -4,8 +4,6 @@ A deployment's row names the span in which it was created: the submission or, on
 Work for the deployment continues that trace, whether a wake-up, a sweep, an event or another request has caused it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """The needs that each behavior can take away. A test demands a decision for every behavior that changes something."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The secrets, datasets, volumes, containers and other work that pending work needs."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from functools import partial

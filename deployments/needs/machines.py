@@ -1,7 +1,5 @@
 """The machines and other sites that pending work needs. Nobody is asked for bids, and load plays no part."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial

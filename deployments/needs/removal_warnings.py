@@ -1,7 +1,5 @@
 """The warnings of `worker leave` and `uninstall`. They name all work: their caller can read the database anyway."""
 
-from __future__ import annotations
-
 from django.db import transaction
 
 from capabilities.selectors import get_site_identity

@@ -1,7 +1,5 @@
 """The rights, quota and money that pending work needs. The checks are those of its next start."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime
 from functools import partial

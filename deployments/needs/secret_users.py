@@ -1,7 +1,5 @@
 """The deployments, schedules and arrays that use a secret, and which of them a person may see."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Literal

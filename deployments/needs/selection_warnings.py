@@ -1,7 +1,5 @@
 """Names the work that would lose something if several deployments and arrays were stopped or deleted together."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Set
 
 from django.db import transaction

@@ -1,7 +1,5 @@
 """Checks needs before and after a command, and names the work that has lost something."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence, Set
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Lets waiting work go on when its predecessors have ended, or fails it. A repeated call is harmless."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import datetime

@@ -1,7 +1,5 @@
 """The button that gives a deployment's owner all allowances that its ensemble lacks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 

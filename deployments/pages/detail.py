@@ -1,7 +1,5 @@
 """The data for the pages of one deployment, read in a constant number of queries."""
 
-from __future__ import annotations
-
 import posixpath
 from collections import Counter
 from collections.abc import Iterable, Mapping

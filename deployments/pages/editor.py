@@ -1,7 +1,5 @@
 """Reads the text in the editor of a page: an ensemble, or a compose file."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from capabilities.rules.refusal import Refusal

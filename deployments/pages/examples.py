@@ -1,7 +1,5 @@
 """The example ensembles that the editor offers: the files in `examples/`, described by their first comments."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The list of deployments for its page: filters, sorts, pages and counts them in a constant number of queries."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass

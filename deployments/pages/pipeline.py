@@ -1,7 +1,5 @@
 """The line of steps on the page of a job or an array: what it waits for, and what waits for it."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace

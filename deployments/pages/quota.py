@@ -1,7 +1,5 @@
 """Views of quotas: the person's own quota as meters, and a form with all quotas for administrators."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from django.contrib import messages

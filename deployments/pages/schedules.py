@@ -1,7 +1,5 @@
 """The lines of schedules in the list of deployments."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

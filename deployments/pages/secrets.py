@@ -1,7 +1,5 @@
 """The page of secrets: who has which, what uses them, and the form that sets one. It never shows a value."""
 
-from __future__ import annotations
-
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
 from django.http import HttpRequest, HttpResponse

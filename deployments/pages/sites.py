@@ -1,7 +1,5 @@
 """The data for the page of one deployment: bids, parts on other sites, and the graph of the ensemble."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any

@@ -1,7 +1,5 @@
 """The admin pages of bids, parts and jobs."""
 
-from __future__ import annotations
-
 from django.contrib import admin
 from django.utils.safestring import SafeString
 

@@ -5,8 +5,6 @@ cursor instead of the offset: both streams come merged by time, and a cursor sta
 lines.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any, Literal
 

@@ -1,7 +1,5 @@
 """REST resources of parts and jobs, read-only. The API calls a part a share."""
 
-from __future__ import annotations
-
 from functools import cached_property
 from typing import ClassVar
 

@@ -4,8 +4,6 @@ The bid request is that of the original. Its commit names one allocation at a ti
 which is committed completely or not at all.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Any, TypeVar
 
 from pydantic import AwareDatetime, Field, ValidationError, field_validator
@@ -44,7 +42,7 @@ ReportedSpanEnd = tuple[_SpanKey, _SpanNumber, Annotated[str, Field(max_length=4
 ResponseT = TypeVar("ResponseT", bound=Message)
 
 
-def parse_site_response(kind: type[ResponseT], response: object) -> ResponseT:
+def parse_site_response[ResponseT: Message](kind: type[ResponseT], response: object) -> ResponseT:
     """Return the answer of a site, without the members that a later release has added. Raise Refusal `bad_answer`."""
     aliases = {field.alias for field in kind.model_fields.values()}
     try:

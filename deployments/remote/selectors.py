@@ -1,7 +1,5 @@
 """Queries for the page of jobs: what runs on this site's nodes, for whom, since when, and which right allows it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime

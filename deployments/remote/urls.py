@@ -1,7 +1,5 @@
 """URLs of the pages of jobs and received bid requests."""
 
-from __future__ import annotations
-
 from django.urls import path
 
 from deployments.remote import views as views_jobs

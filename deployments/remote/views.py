@@ -1,7 +1,5 @@
 """Pages of a provider: the jobs on this site's nodes, and the bid requests that it received."""
 
-from __future__ import annotations
-
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
 from django.core.exceptions import PermissionDenied

@@ -1,7 +1,5 @@
 """The work on files that people can ask for, and what a page may show of a file."""
 
-from __future__ import annotations
-
 import csv
 import io
 import itertools

@@ -5,8 +5,6 @@ The options are found in every spelling (`network_mode`, `NetworkMode`, `network
 `workers.storage.volume.folders` resolves links before anything is mounted.
 """
 
-from __future__ import annotations
-
 import unicodedata
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, Final

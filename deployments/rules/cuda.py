@@ -4,8 +4,6 @@ A driver runs programs of all minor versions of its CUDA, but none of a later ma
 also has code for only some generations of cards, which their compute capability names.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

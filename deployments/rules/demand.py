@@ -1,7 +1,5 @@
 """The needs of a deployment on a node, their duration, and the resources that the node has free."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace

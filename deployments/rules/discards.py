@@ -1,7 +1,5 @@
 """The sentence with which the site and the command line ask before unchanged services lose their files."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 

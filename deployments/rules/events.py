@@ -1,7 +1,5 @@
 """The kinds of lines on a deployment's timeline, and limits on how changes are reported."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 # The longest text that a report of another site may have.

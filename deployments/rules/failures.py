@@ -1,7 +1,5 @@
 """Explains the failure of an allocation in one line with numbers and a hint."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final

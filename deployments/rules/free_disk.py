@@ -3,8 +3,6 @@
 Jobs draw on several *pools* at once, such as the node's offer and their owner's quota. The emptiest pool is the limit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 

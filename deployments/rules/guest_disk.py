@@ -1,7 +1,5 @@
 """The kinds of files that another site stores on a lent machine, as the command line and the page name them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from node.machine.rules.quantities import format_byte_size

@@ -1,7 +1,5 @@
 """Checks of a host path as text: whether it leaves the owner's folder, and whether it leads to the container engine."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Iterator

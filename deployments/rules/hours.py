@@ -1,7 +1,5 @@
 """The units in which the use of resources is counted."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from typing import Final
 

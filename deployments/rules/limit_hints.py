@@ -1,7 +1,5 @@
 """Says how a job continues after a limit has ended it, in the terms in which its owner has submitted it."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from typing import Final

@@ -4,8 +4,6 @@ A limit is an amount, or `offer` for everything that the node offers. Without a 
 The disk limit `free` is at most the offer, too; `deployments.rules.free_disk` narrows it while the workload runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, TypeVar
 
@@ -37,12 +35,14 @@ def compute_resource_limits(
     )
 
 
-def compute_overuse(used: Mapping[Workload, int], reserved: Mapping[Workload, int]) -> dict[Workload, int]:
+def compute_overuse[Workload](
+    used: Mapping[Workload, int], reserved: Mapping[Workload, int]
+) -> dict[Workload, int]:
     """Return the workloads that use more than they reserve, each with the part beyond."""
     return {name: amount - reserved[name] for name, amount in used.items() if amount > reserved[name]}
 
 
-def choose_overusers_to_stop(
+def choose_overusers_to_stop[Workload](
     used: Mapping[Workload, int], reserved: Mapping[Workload, int], offered: int
 ) -> list[Workload]:
     """Return which workloads must end, because all together use more than `offered`; the furthest over first.

@@ -1,7 +1,5 @@
 """Warnings and reasons about ensemble nodes: each needs one machine, and not all machines share a network."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The name of a deployment, which the site and the command line derive alike."""
 
-from __future__ import annotations
-
 import re
 
 from capabilities.rules.refusal import Refusal

@@ -3,8 +3,6 @@
 Releases before 0.6 have stored only the lines. Later ones add a document with the statement of each.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, TypedDict
 

@@ -1,7 +1,5 @@
 """The outcomes of a deployment that has ended: completed, stopped, cancelled, failed, unconfirmed."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Literal
 

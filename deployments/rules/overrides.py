@@ -1,9 +1,7 @@
 """Records which settings of a file were overridden by an option, so that the next version can keep them."""
 
-from __future__ import annotations
-
 from enum import StrEnum
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from deployments.spec.ensemble.model import Ensemble
@@ -19,7 +17,7 @@ class Setting(StrEnum):
 
 # The file's own value of each overridden setting. The values that apply instead are in the stored ensemble, where
 # moves and resizes change them.
-Overrides: TypeAlias = dict[str, object]
+type Overrides = dict[str, object]
 
 
 def read_setting(ensemble: Ensemble, setting: Setting) -> object:

@@ -1,7 +1,5 @@
 """The paths of a provider's behaviors."""
 
-from __future__ import annotations
-
 from typing import Final
 
 PART: Final = "/dms/deployment/part"

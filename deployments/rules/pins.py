@@ -1,7 +1,5 @@
 """Converts a job's pins to and from the JSON in rows and in the reports of other sites."""
 
-from __future__ import annotations
-
 from typing import Final, TypedDict
 
 from pydantic import TypeAdapter, ValidationError

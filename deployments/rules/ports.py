@@ -1,7 +1,5 @@
 """A public port that leads to an allocation."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final

@@ -1,7 +1,5 @@
 """The progress of an instance before its start or its end: a text for people, and a kind for programs."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final

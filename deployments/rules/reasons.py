@@ -1,7 +1,5 @@
 """Reasons for a refusal or a wait: every failed check as a line with numbers, and as a sentence."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import NotRequired, TypedDict, cast
 

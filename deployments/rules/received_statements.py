@@ -1,7 +1,5 @@
 """Loads the statements that other sites send, which may hold anything."""
 
-from __future__ import annotations
-
 import json
 from typing import Final
 
@@ -18,7 +16,7 @@ def load_received_statement(code: object, fields: object, text: str) -> Statemen
         stored = json.dumps(
             [received.dump(), received.describe()], allow_nan=False, ensure_ascii=False
         ).encode()
-    except (ArithmeticError, LookupError, ValueError):
+    except ArithmeticError, LookupError, ValueError:
         return PlainText(text)
     has_null = any("\x00" in field for field in received.list_texts())
     return PlainText(text) if has_null or len(stored) > DOCUMENT_MAX_BYTES else received

@@ -4,8 +4,6 @@ They are stored beside the ensemble, not in it: an ensemble travels to other sit
 container is replaced.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Final

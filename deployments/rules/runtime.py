@@ -1,7 +1,5 @@
 """How long an ensemble holds its resources at most, by the `max_runtime` of the ensemble and of its allocations."""
 
-from __future__ import annotations
-
 import math
 
 from deployments.spec.ensemble.graph import compute_start_levels

@@ -1,7 +1,5 @@
 """The levels at which a deployment is shared."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 

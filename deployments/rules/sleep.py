@@ -1,7 +1,5 @@
 """When a deployment counts as idle, when it then sleeps, and what the site adds to a version that may sleep."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """The actual and desired states of deployments, allocations and parts. docs/development/engine.md has the diagrams."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import StrEnum
 from types import MappingProxyType

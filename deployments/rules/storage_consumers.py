@@ -1,7 +1,5 @@
 """The users of an image or a volume, as far as a person may know."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 

@@ -1,7 +1,5 @@
 """A version as the engine sees it: each allocation with a hash of what it runs."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Collection, Mapping

@@ -1,7 +1,5 @@
 """Does the same work for several things at once, so that one which fails does not fail the others."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 from typing import TypeVar
@@ -12,7 +10,9 @@ logger = logging.getLogger(__name__)
 Item = TypeVar("Item")
 
 
-def run_batch_isolating_failures(work: Callable[[Sequence[Item]], None], items: Sequence[Item]) -> list[Item]:
+def run_batch_isolating_failures[Item](
+    work: Callable[[Sequence[Item]], None], items: Sequence[Item]
+) -> list[Item]:
     """Do the work, which is one transaction, for all items. If that fails, do it for each; return those that fail.
 
     A database that is away or full would fail them all, so its error ends the call.

@@ -1,7 +1,5 @@
 """The refusal of options that a node does not allow to an owner."""
 
-from __future__ import annotations
-
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.rules.confinement import (

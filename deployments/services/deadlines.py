@@ -3,8 +3,6 @@
 The limit after a restart counts from the event that the worker writes when it starts, so all processes agree on it.
 """
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from typing import Any
 

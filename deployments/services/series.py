@@ -1,7 +1,5 @@
 """The ties between an array and the deployments of its tasks."""
 
-from __future__ import annotations
-
 from django.db.models import Q, Value
 from django.db.models.functions import Concat
 

@@ -1,7 +1,5 @@
 """Holds the start of a job back until its shell has ended, and the job has the shell's results."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from django.db.models import Q

@@ -1,7 +1,5 @@
 """The marks that tell a paused deployment from a stopped one. Sleep and hours decide when to set them."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection
 from datetime import datetime

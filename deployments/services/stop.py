@@ -1,7 +1,5 @@
 """Requests to stop a deployment: by a person, or because its maximum running time is over."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 from django.db import transaction

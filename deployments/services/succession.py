@@ -1,7 +1,5 @@
 """A deployment that replaces others of its name: which ones, and what both sides tell people about it."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Final

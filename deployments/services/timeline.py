@@ -1,7 +1,5 @@
 """The timeline of a deployment, and what tells pages and other sites of a change."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

@@ -4,8 +4,6 @@ Such a site or node may still run allocations. The deployment ends without waiti
 `unconfirmed` until the site or node confirms the end.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from django.db import transaction

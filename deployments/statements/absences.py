@@ -1,7 +1,5 @@
 """Machines and sites that do not answer, and what becomes of their work."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from capabilities.rules.statements import Statement, statement

@@ -1,7 +1,5 @@
 """The events about who may use a deployment: sharing, public ports, sessions and hooks."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from enum import StrEnum
 from typing import Final

@@ -1,7 +1,5 @@
 """The reasons of arrays and their tasks."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from capabilities.rules.statements import Statement, statement

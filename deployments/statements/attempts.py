@@ -3,8 +3,6 @@
 Starts and ends have the `machine`. Their sentences name it only if it belongs to another site (`is_remote`).
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from capabilities.rules.statements import Statement, statement

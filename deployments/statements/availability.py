@@ -1,7 +1,5 @@
 """The events about machines and sites that go away, come back, or ask their work to leave."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 from capabilities.rules.statements import Statement, statement

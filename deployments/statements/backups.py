@@ -1,7 +1,5 @@
 """The events about backups of volumes, and about the recovery from them after the loss of a machine."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from capabilities.rules.statements import Statement, statement

@@ -1,7 +1,5 @@
 """The events of deployments that grow, shrink and sleep with their use."""
 
-from __future__ import annotations
-
 from capabilities.rules.statements import Statement, statement
 from node.pages.rules.formats import format_time_span
 

@@ -1,7 +1,5 @@
 """Why a service or task has ended or failed."""
 
-from __future__ import annotations
-
 from capabilities.rules.statements import Statement, statement
 from deployments.rules.failures import MACHINE_CAUSES, Cause, describe_cause
 

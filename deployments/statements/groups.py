@@ -1,7 +1,5 @@
 """Names the groups of a deployment (its ensemble nodes) in sentences."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

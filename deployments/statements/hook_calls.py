@@ -1,7 +1,5 @@
 """The reasons why a call of a deploy hook waits, was ignored, or has ended as it has."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import StrEnum
 from typing import Final

@@ -1,7 +1,5 @@
 """The events about services that hold GPUs without using them."""
 
-from __future__ import annotations
-
 from capabilities.rules.product import DMS
 from capabilities.rules.statements import Statement, statement
 from node.pages.rules.formats import format_time_span

@@ -1,7 +1,5 @@
 """Why a launch fails or starts over."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from capabilities.rules.statements import Statement, statement

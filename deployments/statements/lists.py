@@ -1,7 +1,5 @@
 """Several names or reasons in one sentence."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Moves of groups and their volumes to other machines."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from capabilities.rules.statements import Statement, statement

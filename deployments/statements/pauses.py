@@ -1,7 +1,5 @@
 """Evictions and pauses: why work leaves a machine for a while, and what it waits for."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from enum import StrEnum
 

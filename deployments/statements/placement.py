@@ -1,7 +1,5 @@
 """Bidding rounds, and why they find no machine."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from capabilities.rules.statements import Statement, statement

@@ -1,7 +1,5 @@
 """The events of a deployment's private network."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from enum import StrEnum
 

@@ -1,7 +1,5 @@
 """Waiting in the queue."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from capabilities.rules.statements import Statement, statement

@@ -1,7 +1,5 @@
 """Why instances are retired or replaced."""
 
-from __future__ import annotations
-
 from capabilities.rules.statements import Statement, statement
 from deployments.rules.failures import Cause
 from deployments.statements.groups import format_group_names

@@ -1,7 +1,5 @@
 """Requests to stop or start a deployment or one of its services, by people and by limits."""
 
-from __future__ import annotations
-
 from capabilities.rules.statements import Statement, statement
 from deployments.statements.failures import EndCause
 from node.pages.rules.formats import format_time_span

@@ -1,7 +1,5 @@
 """The events about the results of a job, and about continuing with them."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Final
 

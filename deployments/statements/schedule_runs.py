@@ -1,7 +1,5 @@
 """The reasons why a run of a schedule waits, or has no deployment."""
 
-from __future__ import annotations
-
 from capabilities.rules.statements import Statement, statement
 
 

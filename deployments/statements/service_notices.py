@@ -1,7 +1,5 @@
 """The notices of a machine about one of its services. The site that manages the service gets them with reports."""
 
-from __future__ import annotations
-
 from capabilities.rules.product import DMS
 from capabilities.rules.statements import Statement, statement
 from deployments.lifecycle.rights.rules import RESTRICTIONS_TEXT

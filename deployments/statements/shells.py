@@ -1,7 +1,5 @@
 """The events about a shell in a failed or stopped job."""
 
-from __future__ import annotations
-
 from capabilities.rules.statements import Statement, statement
 
 

@@ -1,7 +1,5 @@
 """Why standbys are placed, activated or retired."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from capabilities.rules.statements import Statement, statement

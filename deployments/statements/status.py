@@ -1,7 +1,5 @@
 """The stages of a deployment: the events of its changes of status, and the reasons for staying in one."""
 
-from __future__ import annotations
-
 from capabilities.rules.statements import Statement, statement
 from deployments.statements.failures import EndCause
 from deployments.statements.lists import format_names

@@ -1,7 +1,5 @@
 """The reasons of the engine's routine actions. Previews of a plan show them."""
 
-from __future__ import annotations
-
 from capabilities.rules.statements import Statement, statement
 from deployments.statements.groups import format_group_names
 

@@ -1,7 +1,5 @@
 """The reasons why the copy or the restore of a volume waits, or has ended early."""
 
-from __future__ import annotations
-
 from capabilities.rules.statements import Statement, statement
 
 

@@ -1,7 +1,5 @@
 """Updates to another version, and why they pause or go back."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from capabilities.rules.statements import Statement, statement

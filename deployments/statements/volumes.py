@@ -1,7 +1,5 @@
 """The events about the volumes that a deployment finds, gets and leaves."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from capabilities.rules.product import DMS

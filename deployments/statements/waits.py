@@ -4,8 +4,6 @@ Some readers of the waiting work may not see the predecessor. So a stored statem
 `deployments.lifecycle.chain.visibility` adds the rest for each reader.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Translates the compose files that pages and programs submit. They never see the server's files or environment."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import replace

@@ -9,8 +9,6 @@ The first phase plans a placement, which may wait for other sites, so it must ru
 second runs in the transaction that stores the desired state, and again in the one that commits the winning bids.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime

@@ -3,8 +3,6 @@
 An override lasts until a request gives the option again or resets it, or until the file changes that setting itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass, replace
 from typing import Final, Self

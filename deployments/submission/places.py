@@ -1,7 +1,5 @@
 """Replaces the names of machines and sites in a submitted ensemble by ids, which no later renaming can redirect."""
 
-from __future__ import annotations
-
 from capabilities.people.naming import require_unique
 from deployments.spec.ensemble.model import Ensemble
 from deployments.spec.ensemble.text.editing import KeyPath

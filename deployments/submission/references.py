@@ -1,7 +1,5 @@
 """Resolves who owns the secrets, datasets and disk images in an ensemble, so that later runs use the same ones."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from functools import partial

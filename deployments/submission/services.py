@@ -1,7 +1,5 @@
 """Validates a submitted ensemble and stores it as a deployment."""
 
-from __future__ import annotations
-
 import hashlib
 import uuid
 from collections.abc import Iterable, Mapping, Sequence

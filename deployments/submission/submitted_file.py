@@ -1,7 +1,5 @@
 """Parses a submitted ensemble and applies the site's defaults to it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace

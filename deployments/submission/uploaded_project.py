@@ -1,7 +1,5 @@
 """Finds the image and the packages for a command in an upload, as `run` does on the person's computer."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import lru_cache, partial
 

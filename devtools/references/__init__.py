@@ -1,7 +1,5 @@
 """The files of the manual that are generated from the code. `manage.py manual` writes them."""
 
-from __future__ import annotations
-
 import json
 
 from capabilities.rules.product import CHANGELOG

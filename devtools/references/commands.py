@@ -1,7 +1,5 @@
 """The reference of commands, from the declarations that also give `--help` its text."""
 
-from __future__ import annotations
-
 import inspect
 import re
 import textwrap

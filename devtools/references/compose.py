@@ -1,7 +1,5 @@
 """The table of Compose's fields: all that the translation knows, with the notes of `compose.toml`."""
 
-from __future__ import annotations
-
 from collections.abc import Set
 
 from deployments.spec.translate import compose_fields

@@ -1,7 +1,5 @@
 """The reference of an ensemble's fields, from the schema that the parser declares."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The reference of environment variables. The default of a number is the one that the code uses."""
 
-from __future__ import annotations
-
 from capabilities.config.numbers import Numbers
 from devtools.references.tables import page
 from devtools.references.variables import GROUPS, Variable

@@ -1,7 +1,5 @@
 """The reference of limits. Each number is the one that the code uses."""
 
-from __future__ import annotations
-
 from capabilities.config.numbers import Numbers
 from deployments.spec.ensemble import limits
 from deployments.spec.template.services import FILES_MAX

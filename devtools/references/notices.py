@@ -1,7 +1,5 @@
 """The kinds of notices, with the occasions that `notices.toml` gives for each."""
 
-from __future__ import annotations
-
 from devtools.references.tables import declared, page, table
 from node.notice.rules.kinds import NOTICE_KIND_INFO, Kind, Way, is_kind_enabled
 

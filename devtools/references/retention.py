@@ -1,7 +1,5 @@
 """The reference of retention, from the rules by which the worker deletes rows."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import re

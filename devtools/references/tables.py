@@ -1,7 +1,5 @@
 """The pieces that the generated pages share: tables, declared texts, and numbers with their units."""
 
-from __future__ import annotations
-
 import tomllib
 from collections.abc import Iterable, Sequence
 from pathlib import Path

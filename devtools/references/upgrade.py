@@ -1,7 +1,5 @@
 """The upgrade steps in the changelog, from the list that `doctor` uses."""
 
-from __future__ import annotations
-
 import re
 
 from devtools.references.tables import table

@@ -1,7 +1,5 @@
 """The environment variables that an operator may want to change. All other numbers work, too, but are not listed."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

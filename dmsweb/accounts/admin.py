@@ -1,7 +1,5 @@
 """The admin of accounts, their login links and API tokens."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from allauth.account.models import EmailAddress

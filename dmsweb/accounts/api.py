@@ -1,7 +1,5 @@
 """The REST resource of people."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cached_property
 from typing import ClassVar

@@ -1,7 +1,5 @@
 """Behaviors for accounts, roles, organisations and teams."""
 
-from __future__ import annotations
-
 from pydantic import Field
 
 from capabilities.models import Identity, Organisation, Role

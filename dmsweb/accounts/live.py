@@ -1,7 +1,5 @@
 """Announces account changes, so that open sockets check their access again."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from allauth.account.signals import password_changed, password_reset, password_set

@@ -3,8 +3,6 @@
 Their text is not logged either, because anybody could log in with the links in it.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from urllib.parse import urlsplit

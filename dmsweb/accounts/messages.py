@@ -1,7 +1,5 @@
 """Requests and responses about people: accounts and roles."""
 
-from __future__ import annotations
-
 from pydantic import Field
 
 from capabilities.people.rules import RoleLapse

@@ -3,8 +3,6 @@
 The capabilities of a person's DID decide what they may do, not the flags of these rows.
 """
 
-from __future__ import annotations
-
 from django.contrib.auth.models import AbstractUser
 from django.db import models
 from knox.models import AbstractAuthToken, AuthTokenManager

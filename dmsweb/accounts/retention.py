@@ -1,7 +1,5 @@
 """The retention of rows about people, and of Django's and django-allauth's own tables."""
 
-from __future__ import annotations
-
 from capabilities.config.numbers import NUMBERS
 from capabilities.retention import CascadeRule, KeepForeverRule, MaxAgeRule, RetentionRule
 from capabilities.rules.times import DAY_S

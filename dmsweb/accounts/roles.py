@@ -7,8 +7,6 @@ Tokens that a person delegates rest on the token of their role. A replaced token
 unless it allows more than the role does now. When the account is disabled, all its tokens are revoked.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import timedelta
 

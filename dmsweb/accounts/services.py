@@ -1,7 +1,5 @@
 """Accounts: create, disable and enable them, one-time login links, passwords."""
 
-from __future__ import annotations
-
 import hashlib
 import pwd
 import secrets

@@ -1,7 +1,5 @@
 """Periodic tasks of accounts."""
 
-from __future__ import annotations
-
 from celery import shared_task
 
 from dmsweb.accounts.roles import reconcile_roles

@@ -1,7 +1,5 @@
 """Pages of accounts, roles, organisations and teams."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

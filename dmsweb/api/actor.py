@@ -3,8 +3,6 @@
 Callers need no account: the signature and the tokens of an envelope decide what it may do.
 """
 
-from __future__ import annotations
-
 from typing import TypedDict
 
 from django.http import HttpResponse

@@ -1,7 +1,5 @@
 """Authentication of the REST API by bearer token. Django handles sessions, with their CSRF check."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from drf_spectacular.extensions import OpenApiAuthenticationExtension

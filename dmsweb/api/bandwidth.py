@@ -1,7 +1,5 @@
 """The endpoint with which other sites measure the bandwidth to this one. It counts bytes and stores none."""
 
-from __future__ import annotations
-
 from capabilities.config.numbers import NUMBERS
 from capabilities.limits.supplies import SharedSupply
 from capabilities.rules.refusal import Refusal

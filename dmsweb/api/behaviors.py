@@ -1,7 +1,5 @@
 """Every registered behavior as `POST /api/v1<path>`, the list of all behaviors, and the root of the API."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cache
 from typing import Any, ClassVar, NotRequired, TypedDict

@@ -6,8 +6,6 @@ types of requests alone, and `static/dms/api.js` sends them as JSON, as a progra
 DRF loads this module while it defines its views, so nothing here imports one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from http import HTTPStatus
 from typing import Any

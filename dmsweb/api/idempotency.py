@@ -1,7 +1,5 @@
 """Tells clients that the API honours Idempotency-Key: in each response, and in the OpenAPI document."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from django.http import HttpRequest, HttpResponse

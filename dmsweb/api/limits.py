@@ -1,7 +1,5 @@
 """Limits on the size and duration of request bodies, because Django's ASGI handler stores a whole body first."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Awaitable, Callable, MutableMapping
@@ -48,7 +46,7 @@ def replay_body(body: bytes, receive: Receive) -> Receive:
     return receive_again
 
 
-async def read_with_timeout(reading: Awaitable[Read], within_s: float) -> Read:
+async def read_with_timeout[Read](reading: Awaitable[Read], within_s: float) -> Read:
     """Return the result of `reading` a body; raise BodyRefusedError if the sender takes longer than `within_s`."""
     try:
         async with asyncio.timeout(within_s):

@@ -1,7 +1,5 @@
 """Lists of the REST API: filters, `?search=`, `?ordering=` and pages."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime
 from functools import reduce

@@ -1,7 +1,5 @@
 """The REST resource of the pool's machines. Lent ones have no rows, so it reads the response of a behavior."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from operator import attrgetter
 from typing import Any, ClassVar, cast

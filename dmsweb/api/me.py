@@ -1,7 +1,5 @@
 """REST views about the caller: identity, API tokens, granted capabilities and audit log."""
 
-from __future__ import annotations
-
 from typing import ClassVar, NotRequired, TypedDict
 
 from django.db.models import QuerySet

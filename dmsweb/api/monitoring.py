@@ -1,7 +1,5 @@
 """Endpoints for monitoring: /livez, /readyz, and /metrics in the text format of Prometheus."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import redis

@@ -1,7 +1,5 @@
 """The parsers for bodies of the REST API: JSON, and parts of files."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import IO, Any
 

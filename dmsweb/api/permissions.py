@@ -3,8 +3,6 @@
 Each view names its capability. API tokens with limited capabilities cannot use a view that names none.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from rest_framework.permissions import BasePermission

@@ -1,7 +1,5 @@
 """Errors of the REST API as RFC 9457 problem documents."""
 
-from __future__ import annotations
-
 import logging
 import uuid
 from http import HTTPStatus

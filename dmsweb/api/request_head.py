@@ -1,7 +1,5 @@
 """Checks of a request's head that the HTTP parser h11 leaves to the application (RFC 9112)."""
 
-from __future__ import annotations
-
 import re
 from urllib.parse import unquote
 

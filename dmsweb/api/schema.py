@@ -1,7 +1,5 @@
 """The operations of the OpenAPI document."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Ends a streamed response when its caller has left, or their right has ended."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, MutableMapping

@@ -1,7 +1,5 @@
 """The topics of the REST API, which group the operations of its document and the resources of its root."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

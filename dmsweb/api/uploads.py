@@ -4,8 +4,6 @@ Django would first store the whole body, and then copy it several times. That ta
 behavior decides who may upload: it is invoked without any chunks before the first one is read.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import threading

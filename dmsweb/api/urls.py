@@ -1,7 +1,5 @@
 """Routes below /api/."""
 
-from __future__ import annotations
-
 from django.urls import include, path
 from drf_spectacular.views import SpectacularAPIView
 from rest_framework.routers import DefaultRouter, Route

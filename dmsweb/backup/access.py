@@ -7,8 +7,6 @@ site's key, and everything if no such database exists.
 The site does not run, so this changes rows directly.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass

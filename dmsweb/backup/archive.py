@@ -4,8 +4,6 @@ The file may come from anywhere, so reading it is strict: only members that the 
 files of the listed size below one folder.
 """
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import json

@@ -4,8 +4,6 @@ A backup takes every file that no rule here names. So something new in the home 
 words `backup` and `restore` print. Standard library only, because `restore` reads a backup before Django is set up.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Copies each database in a consistent state while other processes write to it, and loads such a copy."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Prepares a site from a repository for its new machine: its volumes come back, and its workloads start again."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, TypedDict

@@ -1,7 +1,5 @@
 """Saves the site and its volumes in the repository, and deletes what the keep rules drop."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Callable

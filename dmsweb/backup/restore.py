@@ -5,8 +5,6 @@ the site refuses every message that expires before the time at which the last of
 (`node.actors.nonces.set_expiry_floor`).
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

@@ -1,7 +1,5 @@
 """Rows that stand for files of the home: a backup takes those of VM images, and a restore marks those that it lacks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from datetime import timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The places from which `restore` takes a site: a file, or a repository. Both are read before Django is set up."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The tasks that make and prove the site's backups. They run on the host node, which alone has the site's key."""
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Proves the backups: checks the repository, restores snapshots into a scratch place, and compares their files."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable, Iterator
 

@@ -1,7 +1,5 @@
 """Writes a backup of a site, whether it is running or not."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

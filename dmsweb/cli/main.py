@@ -1,7 +1,5 @@
 """The entry point of the command line: it runs a verb, and turns its faults into messages and exit codes."""
 
-from __future__ import annotations
-
 import atexit
 import gc
 import io
@@ -61,7 +59,7 @@ def run(arguments: Sequence[str]) -> int:
         return EXIT_USAGE
     except click.UsageError as fault:
         return _report_usage_error(session, arguments, fault)
-    except (click.Abort, KeyboardInterrupt):
+    except click.Abort, KeyboardInterrupt:
         session.output.log("interrupted")
         return 130
     except Refusal as refusal:

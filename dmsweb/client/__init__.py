@@ -8,8 +8,6 @@
 Only the names in `__all__` are public. The modules of this package also do the work of the command line.
 """
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The session of a `Client`: it asks no questions, and its waits outlast a restart of the site."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from dmsweb.client.reporting import Reporter

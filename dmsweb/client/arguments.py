@@ -1,7 +1,5 @@
 """Turns the arguments of the Python API into what the command line's options become, and refuses wrong ones."""
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The requests about arrays and their tasks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

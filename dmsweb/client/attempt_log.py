@@ -1,7 +1,5 @@
 """The log of one attempt while a client follows it: its readings, and what their failures mean."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from enum import Enum, auto

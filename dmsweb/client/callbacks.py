@@ -1,7 +1,5 @@
 """Passes the messages and the progress of the Python API to the caller's functions."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """`Client`: the entry point of the Python API."""
 
-from __future__ import annotations
-
 import builtins
 import os
 import warnings

@@ -1,7 +1,5 @@
 """`Comparison`: runs side by side, as the Python API returns them and `compare` prints them."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Mapping, Sequence

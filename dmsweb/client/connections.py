@@ -1,7 +1,5 @@
 """The client gets its connections here, with proxies and certificates, and its bodies and words for faults."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -1,7 +1,5 @@
 """Reads the variables of `--env`, and the env files of `--env-file` and `--secret`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 

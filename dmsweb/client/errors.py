@@ -1,7 +1,5 @@
 """The exceptions of the Python API. Each is a `Refusal`, with a stable `code`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from http import HTTPStatus

@@ -4,8 +4,6 @@ One thread watches the deployment, and one more reads each open log. They only f
 everything and never waits for the network, so it can react to a signal or a time limit at any moment.
 """
 
-from __future__ import annotations
-
 import math
 import queue
 import threading

@@ -1,7 +1,5 @@
 """Reads the instances of a deployment, finds them by name, and names its state and machines."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from capabilities.rules.refusal import Refusal

@@ -1,7 +1,5 @@
 """`Job`: a deployment, as the Python API returns it."""
 
-from __future__ import annotations
-
 import os
 import time
 import warnings

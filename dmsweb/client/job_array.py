@@ -1,7 +1,5 @@
 """`JobArray`: the tasks of a grid or of a range of indices, as the Python API returns them."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import dataclass
 from pathlib import Path

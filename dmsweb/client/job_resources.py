@@ -1,7 +1,5 @@
 """Reads the newest results of a job, and what it uses."""
 
-from __future__ import annotations
-
 from dmsweb.client import answers
 from dmsweb.client.session import SiteSession
 

@@ -1,7 +1,5 @@
 """`run --secret NAME`: gives a job a variable of this computer as a secret."""
 
-from __future__ import annotations
-
 import base64
 import os
 import re

@@ -1,7 +1,5 @@
 """Learns from the WebSocket of the site's pages when a deployment or an array has changed."""
 
-from __future__ import annotations
-
 import json
 import threading
 import time

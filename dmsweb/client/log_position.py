@@ -1,7 +1,5 @@
 """Remembers how far the log of an attempt has been read, so that a new connection continues at the same byte."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Reads the log of a service in whole lines."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 
 from deployments.access.logs.frames import NOTICE, TEXT, Frame

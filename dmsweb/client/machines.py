@@ -1,7 +1,5 @@
 """The machines of the pool, as the Python API returns them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from dmsweb.client import answers

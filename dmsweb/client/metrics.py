@@ -1,7 +1,5 @@
 """Fetches the curves that the site reads from the metrics files of a job."""
 
-from __future__ import annotations
-
 from dmsweb.client import answers
 from dmsweb.client.session import SiteSession
 

@@ -1,7 +1,5 @@
 """Tells "this site or this person does not have that" from faults, for questions that a verb can do without."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from http import HTTPStatus

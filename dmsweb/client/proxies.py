@@ -1,7 +1,5 @@
 """Finds the proxy that the environment names for a site. Requests and WebSockets use the same one."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from urllib.request import getproxies, proxy_bypass
 

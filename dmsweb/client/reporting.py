@@ -1,7 +1,5 @@
 """How work reports its progress. The command line prints it, and the Python API passes it to callbacks."""
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager
 from typing import Protocol
 

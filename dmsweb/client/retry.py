@@ -1,7 +1,5 @@
 """Repeats a request while the site cannot be reached."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection
 from functools import partial
@@ -43,7 +41,7 @@ def is_transient(refusal: Refusal, *, while_waiting: bool = False) -> bool:
     return refusal.code in TRANSIENT_CODES or is_response_lost(refusal)
 
 
-def retry_lost_response(request: Callable[[], Result]) -> Result:
+def retry_lost_response[Result](request: Callable[[], Result]) -> Result:
     """Send a request that is safe to repeat, and a few more times within a second while its response is lost."""
     for pause_s in QUICK_PAUSES_S:
         try:
@@ -55,12 +53,12 @@ def retry_lost_response(request: Callable[[], Result]) -> Result:
     return request()
 
 
-def repeat_keyed_request(request: Callable[[], Result]) -> Result:
+def repeat_keyed_request[Result](request: Callable[[], Result]) -> Result:
     """Repeat a request with an Idempotency-Key until the site tells its outcome, also across a restart."""
     return retry_while_unreachable(partial(retry_lost_response, request), also=(IN_PROGRESS, "site_down"))
 
 
-def retry_while_unreachable(
+def retry_while_unreachable[Result](
     work: Callable[[], Result], progress: Callable[[], int] = lambda: 0, *, also: Collection[str] = ()
 ) -> Result:
     """Do the work, and again after a pause while the connection is broken or the site restarts.

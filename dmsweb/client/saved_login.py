@@ -1,7 +1,5 @@
 """The site that `login` chose, with its API token. Every command reads this file, so it loads little."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict, dataclass
 from pathlib import Path
@@ -26,7 +24,7 @@ class SavedLogin:
         try:
             document = json.loads(_get_login_path(home).read_text(encoding="utf-8"))
             return cls(str(document["url"]), str(document["token"]), str(document.get("pin", "")))
-        except (OSError, ValueError, KeyError, TypeError):
+        except OSError, ValueError, KeyError, TypeError:
             return None
 
     @staticmethod

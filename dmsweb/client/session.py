@@ -1,7 +1,5 @@
 """The requests to a site that the command line and the Python API share."""
 
-from __future__ import annotations
-
 import math
 import time
 from abc import ABC, abstractmethod

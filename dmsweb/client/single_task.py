@@ -1,7 +1,5 @@
 """Builds the ensemble for `run`: one task on one node."""
 
-from __future__ import annotations
-
 import json
 import posixpath
 import re

@@ -1,7 +1,5 @@
 """The address, options and errors of a WebSocket to a site."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from typing import Any

@@ -1,7 +1,5 @@
 """Submits work to a site: the options of a request, and the question about its price."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The steps between the options of `run` and its ensemble, which the command line and the Python API share."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path

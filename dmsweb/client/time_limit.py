@@ -1,7 +1,5 @@
 """Limits the time of all requests in a block of code, whatever state the connection is in."""
 
-from __future__ import annotations
-
 import math
 import threading
 import time
@@ -37,7 +35,7 @@ def limit_requests(deadline: float, request_max_s: float = math.inf) -> Iterator
         _limits.reset(token)
 
 
-def send_within_limit(request: Callable[[], Result], url: str) -> Result:
+def send_within_limit[Result](request: Callable[[], Result], url: str) -> Result:
     """Return the result of a request to the site at `url`. Raise Refusal if the limit of the block passes first.
 
     A socket's timeout covers neither the name lookup, nor a response that trickles in, nor retries. The request

@@ -3,8 +3,6 @@
 It uses urllib3, because httpx would double the time that Python needs to load a verb.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import ssl

@@ -1,7 +1,5 @@
 """Waits for work on a site. Every wait for a deployment or an array goes through `watch_site`."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Iterator
@@ -36,7 +34,7 @@ OUTAGE_PAUSE_MAX_S = 3.0
 EARLY_ENDS_MAX = 4
 
 
-def retry_during_outage(
+def retry_during_outage[State](
     session: SiteSession,
     request: Callable[[], State],
     deadline: float = math.inf,
@@ -70,7 +68,7 @@ def _describe_outage(session: SiteSession, refusal: Refusal) -> str:
     return f"waiting for the site {session.client.url}, which does not answer"
 
 
-def watch_site(
+def watch_site[State](
     session: SiteSession,
     group: str,
     fetch: Callable[[], State],

@@ -1,7 +1,5 @@
 """Finds the modules that belong in the client package, by following the imports of the command line and the API."""
 
-from __future__ import annotations
-
 import ast
 import sys
 from collections.abc import Iterable, Iterator

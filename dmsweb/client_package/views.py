@@ -1,7 +1,5 @@
 """The page that says how to install the client and log in, and the download of the client's wheel."""
 
-from __future__ import annotations
-
 import shlex
 import threading
 from functools import cache

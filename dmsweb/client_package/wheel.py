@@ -9,8 +9,6 @@ both are installed, Python finds the server's `dmsweb` first. Imports are rewrit
 program that imports the client may have a `workers.py` or `node.py` of its own.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import io

@@ -1,7 +1,5 @@
 """Reads DATABASE_URL, which may name several hosts as libpq does. Standard library only, for the supervisor."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass

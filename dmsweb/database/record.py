@@ -4,8 +4,6 @@ Without the record, a command without DATABASE_URL would create a new SQLite dat
 token that the running site does not know. The record does not contain the password.
 """
 
-from __future__ import annotations
-
 import hashlib
 from pathlib import Path
 from typing import Any

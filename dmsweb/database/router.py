@@ -1,7 +1,5 @@
 """The database router: a model may name its own database, which is used if it is configured."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.apps import apps

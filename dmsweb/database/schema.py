@@ -6,8 +6,6 @@ After a migration, the home records a hash of all migration files, and the numbe
 database. A database that was replaced, restored or emptied does not match this record, and is migrated again.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import json
@@ -146,7 +144,7 @@ def is_schema_current() -> bool:
     """Say whether the databases have all migrations of this release, according to the record."""
     try:
         record: Any = json.loads(settings.DMS_HOME.path(*RECORD).read_text())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return bool(record == {"fingerprint": hash_migration_files(), "applied": count_applied_migrations()})
 

@@ -1,7 +1,5 @@
 """Moves a site from SQLite to PostgreSQL, when further machines are to share its database."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any

@@ -3,8 +3,6 @@
 Both ways lead to the same tables, as a test shows. This one takes a tenth of the time.
 """
 
-from __future__ import annotations
-
 from django.apps import apps
 from django.core.management.sql import emit_post_migrate_signal
 from django.db import connections, router

@@ -3,8 +3,6 @@
 `worker leave` and `uninstall` run it first, because they do not reach the site's database themselves.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys
@@ -25,7 +23,7 @@ def read_warnings(child: CompletedProcess[str]) -> list[str]:
     """Return the warnings that the process has printed. A machine may be removed even if its site is broken."""
     try:
         return list(json.loads(child.stdout.strip().splitlines()[-1]))
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         return ["the site could not say which paused, scheduled or waiting work needs this machine"]
 
 

@@ -4,8 +4,6 @@ The repository contains no third-party files, and pages load none from a CDN. Ea
 if nothing changed.
 """
 
-from __future__ import annotations
-
 import base64
 import fnmatch
 import hashlib

@@ -4,8 +4,6 @@ It listens on a private unix socket and writes nothing to disk. For worker nodes
 it listen there instead, with a generated password that the home keeps.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import shutil

@@ -6,8 +6,6 @@ files again, which takes longer than the rest of its start.
 Standard library only.
 """
 
-from __future__ import annotations
-
 import compileall
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Start, watch and stop a site from outside of its supervisor. Standard library only."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -7,8 +7,6 @@ An installation can be interrupted at any point. Its processes end with the star
 waits for them and repeats what is incomplete.
 """
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import os
@@ -139,7 +137,7 @@ def _is_usable(folder: Path) -> bool:
     python = folder / "bin" / "python"
     try:
         made_for = _read_version(folder)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     if (folder / UNFINISHED).exists() or made_for < OLDEST_PYTHON:
         return False

@@ -6,8 +6,6 @@ certificate) is passed on.
 Standard library only.
 """
 
-from __future__ import annotations
-
 import ast
 import os
 import shutil
@@ -28,7 +26,9 @@ OPTIONS = {
 VARIABLES = {"cert": "SSL_CERT_FILE", "proxy": "ALL_PROXY", "default-timeout": "UV_HTTP_TIMEOUT"}
 
 
-def install_with_uv(python: Path, checkout: Path, requirements: Path, preexec: PreexecHook, options: Sequence[str] = ()) -> bool:
+def install_with_uv(
+    python: Path, checkout: Path, requirements: Path, preexec: PreexecHook, options: Sequence[str] = ()
+) -> bool:
     """Install the packages of a lock file; return False if that did not work, so that pip can tell why.
 
     `preexec` runs in the new process before its program starts.
@@ -71,7 +71,7 @@ def parse_pip_settings(listing: str) -> dict[str, str]:
         if level in levels:
             try:
                 levels[level][name] = str(ast.literal_eval(value))
-            except (SyntaxError, ValueError):
+            except SyntaxError, ValueError:
                 continue
     return {name: value for level in levels.values() for name, value in level.items()}
 

@@ -7,8 +7,6 @@ others wait for it while their own process runs, so Redis comes back even if tha
 Standard library only.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import subprocess

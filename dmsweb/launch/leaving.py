@@ -3,8 +3,6 @@
 It prints one JSON object: `{"node": name}` or `{"fault", "hint", "code"}`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -4,8 +4,6 @@ The supervisor holds it. While the web process restarts, visitors therefore wait
 use is reported before anything else starts.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 

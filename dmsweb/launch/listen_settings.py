@@ -4,8 +4,6 @@ They describe one machine, so they are stored in run/, which no backup contains.
 because its unit and its settings file have these values.
 """
 
-from __future__ import annotations
-
 import os
 from dataclasses import dataclass, replace
 from urllib.parse import urlsplit

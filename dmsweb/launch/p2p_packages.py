@@ -4,8 +4,6 @@ Standard library only. No attempt is made while a compiler or a header is missin
 it is repeated after a while, or when the lock file changes. The reason is stored in the environment.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

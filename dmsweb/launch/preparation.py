@@ -1,7 +1,5 @@
 """The supervisor's side of `prepare_child`: it starts the child, and reads the result without blocking."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

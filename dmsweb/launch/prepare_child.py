@@ -7,8 +7,6 @@ The result goes to the supervisor through a pipe (DMS_RESULT_FD), one JSON objec
 unlocked keys) or fault.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import os

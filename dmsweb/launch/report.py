@@ -4,8 +4,6 @@
 {"fault": text, "hint": text} · {"admin": {"name", "password"}} · {"ready": url}
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """The roles of a supervisor: the processes of a site, or the worker of a further node. Standard library only."""
 
-from __future__ import annotations
-
 import functools
 import socket
 from abc import ABC, abstractmethod

@@ -3,8 +3,6 @@
 Standard library only. A worker node stores both addresses in its home, in a file that only its owner can read.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass

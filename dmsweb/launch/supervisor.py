@@ -15,8 +15,6 @@ that changes, or the lease is over, the supervisor kills the processes and begin
 The supervisor has one thread and uses only the standard library. It waits in select() and needs almost no CPU.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """uvicorn as `./dms up` and `runserver` configure it. The supervisor holds the listening socket (DMS_LISTEN_FD)."""
 
-from __future__ import annotations
-
 import gc
 import os
 import socket

@@ -1,7 +1,5 @@
 """The supervisor of a worker node: `python -m dmsweb.launch.worker --node NAME`. See `dmsweb.launch.supervisor`."""
 
-from __future__ import annotations
-
 import sys
 
 from dmsweb.launch.supervisor import main

@@ -1,7 +1,5 @@
 """The files of the manual, and its table of contents, which is the tables of `docs/contents.md`."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from functools import cache

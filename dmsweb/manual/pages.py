@@ -3,8 +3,6 @@
 A process does so when somebody first reads the page, so the manual needs no build and adds nothing to a site's start.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """Finds the sections of the manual that contain some words."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

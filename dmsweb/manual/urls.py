@@ -1,7 +1,5 @@
 """Routes of Help."""
 
-from __future__ import annotations
-
 from django.urls import path
 
 from dmsweb.manual import views

@@ -1,7 +1,5 @@
 """Help: the contents of the manual, its search, its pages and their pictures."""
 
-from __future__ import annotations
-
 import mimetypes
 
 from django.contrib.auth.decorators import login_required

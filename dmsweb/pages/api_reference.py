@@ -1,7 +1,5 @@
 """Serves the OpenAPI document, and the page that shows it."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The page of the audit log: calls, their changes, and the verification of the log."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Set
 from typing import Any

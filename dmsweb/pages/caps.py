@@ -1,7 +1,5 @@
 """The page of capabilities: tokens with their chains, anchors, and forms to check, grant and revoke."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from datetime import datetime

@@ -3,8 +3,6 @@
 Live pages fetch only a part of themselves, which has no layout.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.http import HttpRequest

@@ -1,7 +1,5 @@
 """The pages for an internal error, and for a database that is busy or away."""
 
-from __future__ import annotations
-
 import secrets
 import sys
 

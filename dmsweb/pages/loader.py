@@ -1,7 +1,5 @@
 """Templates name the command as people call it here: `./dms` in a checkout, `dms` where the package is installed."""
 
-from __future__ import annotations
-
 from django.template.base import Origin
 from django.template.loaders import filesystem
 

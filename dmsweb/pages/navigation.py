@@ -1,7 +1,5 @@
 """The entries of the sidebar, the pages one level below them, and who may open each."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final

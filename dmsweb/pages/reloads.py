@@ -7,8 +7,6 @@ to it, so no view has to think of reloads.
 A page waits in the cache, which worker nodes can read. So it is encrypted with the ticket in its address.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import secrets

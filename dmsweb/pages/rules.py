@@ -1,7 +1,5 @@
 """The remaining lifetime of something as a bar on a logarithmic scale."""
 
-from __future__ import annotations
-
 import math
 from datetime import datetime
 from typing import Final

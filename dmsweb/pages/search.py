@@ -1,7 +1,5 @@
 """Search over the names of everything that a person may see."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final, TypeVar
@@ -182,7 +180,7 @@ def _search_each_kind(identity: Identity, query: str) -> Iterator[SearchGroup]:
         yield SearchGroup("People", "user", hits, list_url)
 
 
-def _list_best_matches(rows: QuerySet[Row], query: str, field: str = "name") -> list[Row]:
+def _list_best_matches[Row: Model](rows: QuerySet[Row], query: str, field: str = "name") -> list[Row]:
     """Return the first rows with `query` in their name: the very name, then names that begin with it."""
     rank = Case(
         When(Q(**{f"{field}__iexact": query}), then=0),

@@ -1,7 +1,5 @@
 """Entries of the audit log as sentences: "bob stopped web-and-client", with links to what they name."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """Routes of the overview, accounts, capabilities, quotas, API tokens and the audit log."""
 
-from __future__ import annotations
-
 from django.urls import include, path
 
 from deployments.pages.quota import quota_page

@@ -1,7 +1,5 @@
 """The overview, and the state in the top bar."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from django.contrib.auth.decorators import login_required

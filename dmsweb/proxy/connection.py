@@ -4,8 +4,6 @@ It is code of our own because clients of the usual libraries open their connecti
 before they read the answer.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from typing import cast

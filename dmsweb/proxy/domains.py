@@ -1,11 +1,9 @@
 """The names of the site and the domains of services, remembered for a moment, because every request asks for them."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 from django.db import DatabaseError, close_old_connections
 
@@ -20,7 +18,7 @@ logger = logging.getLogger(__name__)
 Known = TypeVar("Known")
 
 
-class CachedValue(Generic[Known]):
+class CachedValue[Known]:
     """A value from the database as this process knows it. `last` stays while the database cannot be read."""
 
     def __init__(self, read: Callable[[], Known], first: Known, kept_s: float) -> None:

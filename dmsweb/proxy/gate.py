@@ -4,8 +4,6 @@ Every request is checked. The result of a check counts for some seconds, because
 once, and is forgotten at once when the account changes: a logout, another role, another password.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -1,7 +1,5 @@
 """Passes an HTTP request to a service and its answer back, both of any size."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import deque

@@ -1,7 +1,5 @@
 """Counts what passes through this process to services. A request only changes memory, and a task stores that."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

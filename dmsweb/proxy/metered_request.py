@@ -1,7 +1,5 @@
 """Watches one request or WebSocket on its way to a service, for the meter."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager

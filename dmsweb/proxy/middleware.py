@@ -4,8 +4,6 @@ A request for a service never reaches the site's pages, and one for the site nev
 service token is for that service, also at the site's own address: many programs cannot look up names below localhost.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 from contextlib import closing, suppress

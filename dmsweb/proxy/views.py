@@ -1,7 +1,5 @@
 """The pages of the site that let people into services."""
 
-from __future__ import annotations
-
 from urllib.parse import urlencode
 
 from django.contrib.auth.decorators import login_required

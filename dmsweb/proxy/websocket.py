@@ -1,7 +1,5 @@
 """Connects a WebSocket of a browser with one of a service. Each is read only as fast as the other takes messages."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The certificate that a site creates for itself (DMS_TLS=self)."""
 
-from __future__ import annotations
-
 import datetime
 import ipaddress
 import socket

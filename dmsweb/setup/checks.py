@@ -4,9 +4,6 @@ Only `check` and `runserver` register them. They ask the database, Redis and the
 command, and an error among them would stop the very command that mends it.
 """
 
-from __future__ import annotations
-
-import sys
 from collections.abc import Iterator
 from importlib.util import find_spec
 from typing import Any

@@ -1,7 +1,5 @@
 """Says why this home and this database are not a complete site. It changes nothing."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from django.conf import settings

@@ -1,7 +1,5 @@
 """The steps by which a site gets several hosts, and by which one of them begins to lead."""
 
-from __future__ import annotations
-
 from django.conf import settings
 from django.db import Error as DatabaseFault
 from django.db import connection

@@ -3,8 +3,6 @@
 Repeating it changes nothing. If two run at once, a lock in the home makes the second wait for the first.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import socket

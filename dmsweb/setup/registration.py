@@ -1,7 +1,5 @@
 """A web process, a worker or beat becomes a process of its site. Under `./dms up`, the supervisor has seen to that."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

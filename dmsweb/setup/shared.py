@@ -1,7 +1,5 @@
 """The database and broker addresses that a worker node of this site receives."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.conf import settings

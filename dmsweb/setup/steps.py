@@ -1,7 +1,5 @@
 """The steps of the preparation: broker, key, node, administrator, local token. Each creates only what is missing."""
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Callable

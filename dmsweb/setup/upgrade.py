@@ -1,7 +1,5 @@
 """The refusals and the copy of the databases that go before any change of a site's tables."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Callable, Iterator

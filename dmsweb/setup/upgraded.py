@@ -1,7 +1,5 @@
 """Finds out from which release a site comes, and which steps of the upgrade apply to it. `doctor` reads the note."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

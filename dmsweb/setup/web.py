@@ -1,7 +1,5 @@
 """The start of a web process under any ASGI server, and its answer while the site lacks something."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

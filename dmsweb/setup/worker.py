@@ -1,7 +1,5 @@
 """The start of `celery -A dmsweb worker`: checks its options and the site, and finds the home's node and its queues."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from typing import Any

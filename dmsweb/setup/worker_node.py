@@ -3,8 +3,6 @@
 Both change only the node's own row. Only the host node migrates the database.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Behaviors that read and change the site's settings."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from pydantic import Field

@@ -1,7 +1,5 @@
 """The tests behind the buttons of the settings. Each tries the values that count, and says what to do if they fail."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import smtplib
@@ -165,7 +163,7 @@ def check_apps_domain(values: EffectiveSettings) -> SettingsFinding:
 def _resolve_addresses(name: str) -> set[str]:
     try:
         return {str(address_info[4][0]) for address_info in socket.getaddrinfo(name, None)}
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return set()
 
 

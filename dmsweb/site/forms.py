@@ -1,7 +1,5 @@
 """The forms of the settings. The behavior checks the values, and a form puts each fault at its field."""
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 from django import forms

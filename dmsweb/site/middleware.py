@@ -4,8 +4,6 @@
 process runs, and may be wrong. So it only adds a way in, and affects only the requests that take this way.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import MutableMapping
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Checks of the values that administrators give to the site's settings. Each returns the value in its usual form."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from contextlib import suppress

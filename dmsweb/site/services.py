@@ -1,7 +1,5 @@
 """Changes of the site's settings: all that a request names, or none."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The table of the site's settings, and the value that counts for each: the environment's, or else the stored one."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The page of the site's settings, and the first run."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from http import HTTPStatus

@@ -1,7 +1,5 @@
 """The login, API token or other site to which a long connection belongs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from importlib import import_module

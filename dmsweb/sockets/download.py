@@ -6,8 +6,6 @@ has some chunks, each after its length, or none while a rate limit holds them ba
 lost.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

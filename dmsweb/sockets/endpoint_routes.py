@@ -4,8 +4,6 @@ Anybody can connect to the endpoint. So these requests never reach Django's URLs
 unknown key may only join with an invitation or say hello.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Final
 

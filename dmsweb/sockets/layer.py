@@ -1,7 +1,5 @@
 """The channel layer: that of channels_redis, with connections that outlive a silent Redis."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The WebSocket that tells pages which groups changed."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """The WebSocket that follows an allocation's log. A thread reads the log, and the socket sends it in batches."""
 
-from __future__ import annotations
-
 import asyncio
 import codecs
 import logging

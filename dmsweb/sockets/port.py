@@ -4,8 +4,6 @@ The first message from the site is `{"opened": {"window": bytes}}`, or `{"error"
 those of `workers.streams.connection.transport`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from contextlib import ExitStack, closing, suppress

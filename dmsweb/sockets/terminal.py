@@ -16,8 +16,6 @@ filling memory. Browsers accept data faster than they show it: with `?window=BYT
 output beyond what the browser has reported as shown.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging
@@ -59,12 +57,12 @@ REFUSED = 4403
 _threads = ThreadPoolExecutor(NUMBERS.exec_sessions_max * 2 + 8, thread_name_prefix="terminal")
 
 
-async def run_in_terminal_thread(work: Callable[..., T], *arguments: Any) -> T:
+async def run_in_terminal_thread[T](work: Callable[..., T], *arguments: Any) -> T:
     """Run blocking work in a thread of the terminals' own pool."""
     return await asyncio.get_running_loop().run_in_executor(_threads, work, *arguments)
 
 
-def _run_and_disconnect(work: Callable[..., T], *arguments: Any) -> T:
+def _run_and_disconnect[T](work: Callable[..., T], *arguments: Any) -> T:
     """Run work that reads the database, and close the thread's connections afterwards."""
     try:
         return work(*arguments)

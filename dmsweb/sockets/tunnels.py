@@ -1,7 +1,5 @@
 """The socket in the home at which a web process serves the streams that reach the iroh endpoint."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import socket

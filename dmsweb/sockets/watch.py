@@ -4,8 +4,6 @@ A check runs when one of the accounts on which the right rests has changed. It a
 announces: an expiry, a revoked grant, a lost message.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable

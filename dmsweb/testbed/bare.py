@@ -6,8 +6,6 @@ other programs in each folder. The caller provides a mount namespace:
     unshare --mount python -I bare.py FOLDER COMMAND...
 """
 
-from __future__ import annotations
-
 import os
 import re
 import stat

@@ -1,7 +1,5 @@
 """A whole test-bed: start it, change its links, and remove it."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

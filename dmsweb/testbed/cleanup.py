@@ -4,8 +4,6 @@ A process belongs to it if it is in one of its network namespaces, or if it has 
 and sandboxes have) with a part of the test-bed's folder. Both come from the kernel, not from the process.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -3,8 +3,6 @@
 Like the engine of a machine, both outlive the site's software and end with their machine.
 """
 
-from __future__ import annotations
-
 import secrets
 import shutil
 import subprocess

@@ -3,8 +3,6 @@
 Like the site's container engine, it outlives the site's software and ends with its machine.
 """
 
-from __future__ import annotations
-
 import os
 import pwd
 import secrets
@@ -139,7 +137,7 @@ def _is_responding(site: MachineLayout) -> bool:
     try:
         socket.create_connection((site.address, DATABASE_PORT), timeout=1).close()
         psycopg.connect(build_url(site).rpartition("/")[0] + "/postgres", connect_timeout=2).close()
-    except (OSError, psycopg.OperationalError):
+    except OSError, psycopg.OperationalError:
         return False
     return True
 

@@ -5,8 +5,6 @@ killed in between fails at every later start with "index out of range" in `reser
 up.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

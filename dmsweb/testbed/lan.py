@@ -4,8 +4,6 @@ One namespace stands for a whole local network: it holds a switch, and the addre
 neighbours. The hub holds an address that stands for the internet.
 """
 
-from __future__ import annotations
-
 from dmsweb.testbed.rules.plan import INTERNET, LAN_ROUTER, MACHINE, PORT, BedLayout, HomeKind, MachineLayout
 from dmsweb.testbed.shell import build_netns_prefix, run_ip_batch, run_program
 

@@ -4,8 +4,6 @@ Each machine has one cable to the hub, which routes between the machines and to 
 pair of addresses. A rule of the hub drops its packets, or sends them through the interface `slow` to the relay.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Connect the sites of a test-bed with invitations, add worker nodes, and onboard all machines."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 import time

@@ -4,8 +4,6 @@ One relay runs in the hub's namespace for all links. It gets the delays over a s
 milliseconds), answered with `ok`.
 """
 
-from __future__ import annotations
-
 import argparse
 import fcntl
 import heapq
@@ -115,7 +113,7 @@ def _handle_control_request(listener: socket.socket, relay: Relay) -> None:
                 text += chunk
             relay.set_delays(text)
             link.sendall(b"ok")
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return
 
 

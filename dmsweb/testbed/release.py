@@ -1,7 +1,5 @@
 """Sites of a test-bed that run an earlier release: its files from git, with the packages of this environment."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

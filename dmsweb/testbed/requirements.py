@@ -1,7 +1,5 @@
 """Checks that this machine can run a test-bed."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Run system programs, and turn their failures into refusals."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """One machine of a test-bed: start it in its namespace, or kill it as a power failure does."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -3,8 +3,6 @@
 The file is written before anything else is created, so that `down` always knows what to remove.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import time

@@ -10,8 +10,6 @@ What happens to one envelope, in order:
     5. The handler runs, and the actor signs the response or refusal for the sender.
 """
 
-from __future__ import annotations
-
 import itertools
 import threading
 import time
@@ -389,7 +387,7 @@ class Actor:
             close_database_connection()
         try:
             return future.result(timeout=max(timeout_s, 0.0))
-        except (FutureTimeout, CancelledError):
+        except FutureTimeout, CancelledError:
             future.cancel()
             raise Refusal(
                 "request_timeout",

@@ -7,8 +7,6 @@
 4. The audit log gets an entry when the invocation was refused or failed, or when the behavior changes something.
 """
 
-from __future__ import annotations
-
 import difflib
 import json
 import logging

@@ -10,8 +10,6 @@ answers with the recorded work, or runs the handler if there is none. Should the
 lets just one of them commit. A `repeatable` behavior simply runs again. Any other is never run again.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time

@@ -4,8 +4,6 @@
 caller wants to confirm first, the command runs in a transaction that is rolled back when there are warnings.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext

@@ -4,8 +4,6 @@
 messages from outside, which therefore carry a signature and a nonce.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Mapping
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Requests that came with an Idempotency-Key."""
 
-from __future__ import annotations
-
 from django.db import models
 from django.utils import timezone
 

@@ -1,7 +1,5 @@
 """Accepted nonces, remembered until their envelopes have expired, across restarts and restores."""
 
-from __future__ import annotations
-
 import hashlib
 import threading
 import time

@@ -3,8 +3,6 @@
 Refusals are limited because each costs a signature check and a row of the audit log, and the sender needs no account.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable

@@ -8,8 +8,6 @@ sub-command, its sentence in the audit log, its level in a share and its documen
         \"\"\"Return whether this machine is onboarded.\"\"\"
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 from datetime import datetime
@@ -141,7 +139,7 @@ class Registry:
 REGISTRY = Registry()
 
 
-def behavior(
+def behavior[Request: Message, Response: Message](
     path: str,
     *,
     request: type[Request],

@@ -1,7 +1,5 @@
 """When a disk counts as full, and a certificate as about to end."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final

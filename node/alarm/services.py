@@ -1,7 +1,5 @@
 """Notices for operators. Each function compares a state with what was told, so it may run at any time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import asdict, dataclass
 from datetime import datetime, timedelta

@@ -4,8 +4,6 @@ Their paths are not below /dms/node, because operators may hold all of that path
 on the machine.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from pydantic import Field

@@ -1,7 +1,5 @@
 """The form on a node's page that gives an allowance."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django import forms

@@ -5,8 +5,6 @@ An allowance is a name, such as `privileged`. Two can name a single path: `host_
 of a workload have the same form, so that they can be compared.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Reads, gives and withdraws allowances."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from itertools import product
 from uuid import UUID

@@ -1,7 +1,5 @@
 """The part of a node's page that shows, gives and withdraws allowances."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.contrib import messages

@@ -4,8 +4,6 @@ Their paths are not below /dms/node, because operators may hold all of that path
 can read every key and volume of the site.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from django.utils import timezone

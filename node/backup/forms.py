@@ -1,7 +1,5 @@
 """The form that sets up backups. The behavior checks the values."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from django import forms

@@ -1,7 +1,5 @@
 """Requests and responses about the site's backups. The names of secret members keep them out of the audit log."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from pydantic import Field

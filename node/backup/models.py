@@ -1,7 +1,5 @@
 """The site's backup repository, its snapshots, and the runs that create and verify them."""
 
-from __future__ import annotations
-
 from django.db import models
 from django.utils import timezone
 

@@ -1,7 +1,5 @@
 """Begins and ends backups and proofs, and tells the operators about those that fail."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Final

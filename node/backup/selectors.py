@@ -1,7 +1,5 @@
 """Reads the site's repository and its runs."""
 
-from __future__ import annotations
-
 import json
 from datetime import datetime, timedelta
 from typing import Final

@@ -1,7 +1,5 @@
 """Stores the site's repository, and notes its snapshots."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict
 

@@ -1,7 +1,5 @@
 """Sets up the site's backups, changes their times, and ends them."""
 
-from __future__ import annotations
-
 import secrets
 from dataclasses import replace
 from pathlib import Path

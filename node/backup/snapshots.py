@@ -1,7 +1,5 @@
 """Keeps the rows of snapshots equal to the repository, and chooses those that the keep rules delete."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """The page of the site's backups."""
 
-from __future__ import annotations
-
 from http import HTTPStatus
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The delegations of others that came with messages. The door counts them, so a check must know them, too."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Asks the door of this site about a DID, with all tokens that the DID is known to have."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from dataclasses import replace

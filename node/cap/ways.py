@@ -1,7 +1,5 @@
 """The ways by which somebody still gets in after a right was taken from them, and the command that closes each."""
 
-from __future__ import annotations
-
 import shlex
 import time
 from collections.abc import Iterator, Sequence

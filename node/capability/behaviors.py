@@ -1,7 +1,5 @@
 """Behaviors of machine capability: benchmark, price, location, and the node's preferences."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from pydantic import Field

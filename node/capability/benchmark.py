@@ -1,7 +1,5 @@
 """Benchmark runs as rows. A worker carries them out; a sweep finds those whose wake-up was lost."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 from django.db import IntegrityError, transaction

@@ -1,7 +1,5 @@
 """The form of a node's price, location and preferences."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """A node's location, price and preferences as rows."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any, TypedDict

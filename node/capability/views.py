@@ -1,7 +1,5 @@
 """Pages of machine capability: run a benchmark; set price, location and preferences."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.contrib import messages

@@ -1,7 +1,5 @@
 """Asks this machine about addresses: its own, those of its routers, and those that a name of its own site means."""
 
-from __future__ import annotations
-
 import socket
 from ipaddress import IPv4Address, ip_address
 from pathlib import Path
@@ -45,5 +43,5 @@ def resolve_host_cached(host: str) -> list[str]:
 def _resolve_host(host: str) -> list[str]:
     try:
         return socket.gethostbyname_ex(host)[2]
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return []

@@ -1,7 +1,5 @@
 """The reasons for which a node declines work that needs a firewall."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The form that changes a rule of a node's firewall."""
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The table of the owners' firewall rules."""
 
-from __future__ import annotations
-
 from django.db import models
 
 from capabilities.audit.recorder import Recorded

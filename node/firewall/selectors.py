@@ -1,7 +1,5 @@
 """Reads the state of a node's firewall, and the reach that its owner gives to somebody."""
 
-from __future__ import annotations
-
 from django.conf import settings
 
 from capabilities.models import Identity

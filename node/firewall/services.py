@@ -1,7 +1,5 @@
 """Stores the proofs of a node's firewall, and the decisions of its owner."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

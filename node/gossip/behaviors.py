@@ -1,7 +1,5 @@
 """The behavior that other sites call in a round of gossip."""
 
-from __future__ import annotations
-
 from node.actors.registry import Call, behavior
 from node.gossip.messages import GOSSIP, GossipRequest, GossipResponse
 from node.gossip.services.exchange import answer_gossip

@@ -1,7 +1,5 @@
 """The request and the response of one exchange of gossip."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 from pydantic import Field

@@ -3,8 +3,6 @@
 The topology, the placement and the drawing of an ensemble all ask this graph how far two vertices are apart.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator
 from dataclasses import asdict, dataclass, field

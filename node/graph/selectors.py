@@ -1,7 +1,5 @@
 """The sites and nodes that this site knows, as a graph."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from node.graph.rules import HERE, NODE, SITE, Edge, Graph, Vertex

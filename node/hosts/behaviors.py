@@ -1,7 +1,5 @@
 """Behaviors that list the hosts, and hand the lead over."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from pydantic import Field

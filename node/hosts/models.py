@@ -1,7 +1,5 @@
 """Rows of a site with several hosts. A site with one has none."""
 
-from __future__ import annotations
-
 from django.db import models
 
 

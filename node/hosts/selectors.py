@@ -1,7 +1,5 @@
 """Reads of the hosts, of their leader, and of what the site depends on."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime
 from urllib.parse import urlsplit

@@ -1,7 +1,5 @@
 """Makes a node a host, announces a new leader, and hands the lead over."""
 
-from __future__ import annotations
-
 import hashlib
 from datetime import datetime
 

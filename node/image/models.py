@@ -1,7 +1,5 @@
 """Rows of container images: who brought them, their size, and when a workload used them last."""
 
-from __future__ import annotations
-
 from django.db import models
 from django.utils import timezone
 

@@ -1,7 +1,5 @@
 """Which bytes an image adds to a disk, and which unused images are deleted first."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta

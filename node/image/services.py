@@ -1,7 +1,5 @@
 """Images as rows: found on an engine, asked for, deleted; and the bytes that the ledger counts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Behaviors of the node's logging: its settings and its status."""
 
-from __future__ import annotations
-
 from pydantic import Field
 
 from node.actors.registry import Call, behavior

@@ -1,7 +1,5 @@
 """The logging settings as a row, and the thread with which every process notices a change."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Mapping

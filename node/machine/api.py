@@ -1,7 +1,5 @@
 """REST resources of nodes, their reservations, ports, samples and events."""
 
-from __future__ import annotations
-
 from typing import Any, ClassVar, TypedDict
 
 from django.db.models import QuerySet

@@ -1,7 +1,5 @@
 """Behaviors of the machine: onboarding, resources, hardware."""
 
-from __future__ import annotations
-
 from typing import Any, TypedDict
 
 from pydantic import ConfigDict, Field

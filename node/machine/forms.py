@@ -1,7 +1,5 @@
 """The onboarding form, with fields in the units people use and the limits beside them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from decimal import Decimal
 from typing import Any

@@ -1,7 +1,5 @@
 """Reads for a node's page: meters, usage as series, and what else runs on the machine."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta

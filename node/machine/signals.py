@@ -6,8 +6,6 @@ The signal is sent inside the transaction that frees them: when the ledger delet
 resources change, and when a drain ends. Receivers only wake workers; a sweep finds work whose wake-up was lost.
 """
 
-from __future__ import annotations
-
 from django.dispatch import Signal
 
 capacity_freed = Signal()

@@ -1,7 +1,5 @@
 """Pages of one node: details, samples, onboarding, offboarding, drain."""
 
-from __future__ import annotations
-
 from typing import TypeVar
 
 from django.contrib import messages
@@ -64,7 +62,7 @@ def _list_visible_nodes(request: HttpRequest) -> QuerySet[Node]:
     )
 
 
-def _filter_by_node(node: Node, rows: QuerySet[Row]) -> QuerySet[Row]:
+def _filter_by_node[Row: Model](node: Node, rows: QuerySet[Row]) -> QuerySet[Row]:
     return rows.filter(node=node)
 
 

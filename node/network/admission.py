@@ -17,14 +17,12 @@ Reject lowers the score of the neighbour that sent the message, ignore does not.
 so that a flood of other messages cannot keep them out.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import OrderedDict
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Protocol, TypeVar
 
 from capabilities.config.numbers import NUMBERS
 from node.network.buckets import KeyedTokenBuckets
@@ -38,7 +36,7 @@ def compute_message_id(topic: str, data: bytes) -> bytes:
     return hashlib.sha256(len(name).to_bytes(4, "big") + name + data).digest()[:20]
 
 
-class SeenCache(Generic[Value]):
+class SeenCache[Value]:
     """A cache of values by id. It forgets the oldest ones beyond `max_size`, and each after `kept_s`."""
 
     def __init__(self, max_size: int, kept_s: float) -> None:

@@ -1,7 +1,5 @@
 """Token buckets: they allow a burst and then a steady rate. The clock is an argument."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Hashable
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ The thresholds and the weight of an invalid message are those of the original (g
 or raises a score, so that the explanation always matches the sum.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from enum import StrEnum

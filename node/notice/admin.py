@@ -1,7 +1,5 @@
 """Notices, channels and deliveries in the admin."""
 
-from __future__ import annotations
-
 from django.contrib import admin
 
 from capabilities.admin import ReadOnlyAdmin

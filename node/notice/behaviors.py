@@ -1,7 +1,5 @@
 """Behaviors for a person's own notices, channels and deliveries."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from pydantic import Field

@@ -1,7 +1,5 @@
 """A person's channels: adding and removing them, what each takes, and their encrypted addresses."""
 
-from __future__ import annotations
-
 import json
 import re
 import secrets

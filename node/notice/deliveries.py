@@ -4,8 +4,6 @@ A try is stored before it begins, with the time of the next one. A worker that d
 repeat with the same id, and never a loss.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import datetime, timedelta
 from typing import Final

@@ -1,7 +1,5 @@
 """The form for a new channel."""
 
-from __future__ import annotations
-
 from django import forms
 
 from node.pages.forms import BehaviorForm

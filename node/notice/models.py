@@ -1,7 +1,5 @@
 """The tables of notices, of people's channels, and of deliveries."""
 
-from __future__ import annotations
-
 import uuid
 
 from django.db import models

@@ -1,7 +1,5 @@
 """Reads notices, and finds the people who get those about the site."""
 
-from __future__ import annotations
-
 from django.db.models import Max, Q, QuerySet
 from django.utils import timezone
 

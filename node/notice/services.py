@@ -4,8 +4,6 @@ The same kind and `key` tell a person only once, so a sweep may call them again 
 site: they must not quote logs, variables or anything else that may hold a secret.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Pages of notices."""
 
-from __future__ import annotations
-
 from django.urls import path
 
 from node.notice import views

@@ -1,7 +1,5 @@
 """The pages of a person's notices and channels."""
 
-from __future__ import annotations
-
 from http import HTTPStatus
 from typing import Any, Final
 

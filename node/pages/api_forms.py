@@ -1,7 +1,5 @@
 """Links and forms that a REST view offers to the browsable API and to OPTIONS."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 

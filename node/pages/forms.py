@@ -1,7 +1,5 @@
 """The base of forms whose values a behavior checks."""
 
-from __future__ import annotations
-
 from django import forms
 
 from capabilities.rules.refusal import Reason, Refusal

@@ -1,7 +1,5 @@
 """Lists of the REST API: pages of the rows that belong to an object, and exports as JSON Lines or CSV."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any

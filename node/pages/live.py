@@ -9,8 +9,6 @@ would make a new loop each time, at forty times the cost. A group gets at most `
 second; faster changes become one message at the end of the interval.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

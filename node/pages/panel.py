@@ -5,8 +5,6 @@ class QuotaAdmin(ReadOnlyAdmin):
         return render_in_admin(quota_page, request)
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 from urllib.parse import urlsplit

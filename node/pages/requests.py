@@ -1,7 +1,5 @@
 """Invocations of behaviors for the person who uses a page; refusals are shown as messages."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any

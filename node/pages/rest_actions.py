@@ -4,8 +4,6 @@ A view names the behavior of each verb. The address supplies the members that na
 under their names in Python. The behavior checks the capability and writes the audit log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cache
@@ -239,7 +237,7 @@ class BehaviorViewSet(viewsets.GenericViewSet[Any]):
         try:
             self.check_permissions(request)
             data = self.get_serializer(self.get_object()).data
-        except (Refusal, Http404):
+        except Refusal, Http404:
             return Response(status=HTTPStatus.NO_CONTENT)
         return Response({**data, "result": result}, status=status)
 

@@ -1,7 +1,5 @@
 """Fields and serializers that several REST resources share."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final, TypeVar
 
@@ -43,7 +41,7 @@ class StateField(serializers.CharField):
         return get_state_label(value)
 
 
-def select_fields(serializer: serializers.Serializer[Row], names: str) -> None:
+def select_fields[Row: Model](serializer: serializers.Serializer[Row], names: str) -> None:
     """Keep only the fields with these names, which commas separate. The others then cost no queries."""
     wanted = {name.strip() for name in names.split(",")}
     if unknown := wanted - set(serializer.fields):

@@ -1,7 +1,5 @@
 """Lists of what is stored on nodes: searches, sorts and pages volumes or images for their pages."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """REST resources of peers, invitations, outgoing messages and the libp2p host; read-only."""
 
-from __future__ import annotations
-
 import functools
 from typing import Any, ClassVar
 

@@ -4,8 +4,6 @@ The end of an agreement is an anchor of the kind `ended` in the site's own conte
 or a DID reads. It survives restarts, updates and restored backups, until one of the two sites joins the other again.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Rows of peers, their pools and events, outgoing messages, invitations and the libp2p host."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import ClassVar
 

@@ -7,8 +7,6 @@ The first says that a person has joined a site, or that it has used their invita
 that stores the agreement. The second follows the first refusal of a site that has ended the agreement.
 """
 
-from __future__ import annotations
-
 from django.dispatch import Signal
 
 agreement_made = Signal()

@@ -1,7 +1,5 @@
 """URLs of the pages of peers."""
 
-from __future__ import annotations
-
 from django.urls import path
 
 from node.peers import views

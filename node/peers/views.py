@@ -1,7 +1,5 @@
 """Pages of peers: list, invite, join, end, one peer, undelivered messages, topology."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The admin of periodic tasks. Nobody adds or changes one here: that would let them run any task."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.contrib import admin

@@ -1,7 +1,5 @@
 """The hours of a week in which something is open, such as "mon-fri 08:00-18:00, sat 10:00-14:00"."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from datetime import UTC, datetime, time, timedelta

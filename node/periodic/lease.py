@@ -4,8 +4,6 @@ It is a lock in Redis, without which beat cannot send anyway. Redis counts its t
 full disk does not end it.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import socket

@@ -1,7 +1,5 @@
 """The periodic tasks of the site and of its living nodes."""
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 from django.db import models

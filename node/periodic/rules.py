@@ -1,7 +1,5 @@
 """When something recurs: at the times of a cron line in a time zone, or at an interval."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -35,7 +33,7 @@ def parse_time_zone(name: str) -> ZoneInfo:
     """Return the time zone; raise Refusal `invalid_time_zone` if there is none of that name."""
     try:
         return ZoneInfo(name)
-    except (KeyError, ValueError, OSError):
+    except KeyError, ValueError, OSError:
         raise Refusal(
             "invalid_time_zone",
             f"{name[:60]!r} is not a time zone",

@@ -1,7 +1,5 @@
 """The row with the site's stored settings."""
 
-from __future__ import annotations
-
 from django.db import models
 
 from capabilities.audit.recorder import Recorded

@@ -1,7 +1,5 @@
 """The names under which a site is reached, and whether another machine can use them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from urllib.parse import urlsplit

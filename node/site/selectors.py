@@ -3,8 +3,6 @@
 Each call reads the row, so a change counts in every process at once.
 """
 
-from __future__ import annotations
-
 from django.conf import settings
 
 from node.site.models import SiteSettings

@@ -1,7 +1,5 @@
 """The events of a machine's firewall."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from capabilities.rules.product import DMS

@@ -1,7 +1,5 @@
 """The events of a machine's membership in its site: whether it is online, leads, or drains."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from capabilities.rules.statements import Statement, statement

@@ -1,7 +1,5 @@
 """The events of a machine's hardware, its offer, its executors and its images."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from enum import StrEnum
 from typing import Final

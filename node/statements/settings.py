@@ -1,7 +1,5 @@
 """The events of a machine's settings, and of what it lends and allows."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from capabilities.rules.product import DMS

@@ -1,7 +1,5 @@
 """The events that concern other sites, on the timeline of this machine or in the history of such a site."""
 
-from __future__ import annotations
-
 from capabilities.rules.statements import Statement, statement
 from node.peers.rules.addresses import describe_clock_offset
 

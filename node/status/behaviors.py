@@ -1,7 +1,5 @@
 """Behaviors that report on a node: hello, status, metrics."""
 
-from __future__ import annotations
-
 from typing import Any, TypedDict, cast
 
 from pydantic import BaseModel, ConfigDict, Field

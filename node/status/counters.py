@@ -1,7 +1,5 @@
 """Prometheus counters. Each process writes its own into files of the home, so that any can answer with the sums."""
 
-from __future__ import annotations
-
 import itertools
 import os
 from functools import cache

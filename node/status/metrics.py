@@ -4,8 +4,6 @@ The site's processes share their counters through files (`node.status.counters`)
 declares (behaviors, tasks, statuses) and from the site's machines, so their number is bounded.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable, Iterator
 

@@ -1,7 +1,5 @@
 """The admin of the site's storage."""
 
-from __future__ import annotations
-
 from django.contrib import admin
 
 from capabilities.admin import ReadOnlyAdmin

@@ -4,8 +4,6 @@ Their paths are not below /dms/node, because operators may hold all of that path
 read everybody's files.
 """
 
-from __future__ import annotations
-
 from django.db.models import Count, Sum
 from pydantic import Field
 

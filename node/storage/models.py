@@ -1,7 +1,5 @@
 """Rows of the site's storage, and of the files in it."""
 
-from __future__ import annotations
-
 from django.db import models
 from django.utils import timezone
 

@@ -1,7 +1,5 @@
 """The address of a storage, and the names of the objects in it."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """Reads where the site's storage is, and which files it has."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Chooses the site's storage, and drops files from it. A worker moves and deletes the objects."""
 
-from __future__ import annotations
-
 import json
 import secrets
 from dataclasses import asdict, replace

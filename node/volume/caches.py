@@ -4,8 +4,6 @@ A cache holds no part of the ledger or of a quota. It counts as the disk of the 
 way to all else.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from django.db import transaction

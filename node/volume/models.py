@@ -1,7 +1,5 @@
 """Rows of volumes: owner, size, and the allocations that are charged for it."""
 
-from __future__ import annotations
-
 from django.db import models
 from django.utils import timezone
 

@@ -4,8 +4,6 @@ The key is in the names of a person's volumes, which works with providers of eve
 stores for a person is under their `keeper`. Quotas, allowances and grants count for the site.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from typing import Final

@@ -1,7 +1,5 @@
 """The charges for the content of a volume, split among the allocations that may write to it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

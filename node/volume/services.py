@@ -1,7 +1,5 @@
 """Volumes as rows: mounted, measured, charged, deleted."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping
 from datetime import datetime
 

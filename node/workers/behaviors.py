@@ -1,7 +1,5 @@
 """Behaviors that invite a worker node, and that redeem its invitation."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from django.conf import settings

@@ -5,8 +5,6 @@ kernel frees it when its process ends. Work on a `Leased` row is claimed in the 
 names such a file. Other work holds a lock itself (`workers.runtime.task_locks`).
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import threading

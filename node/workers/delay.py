@@ -4,8 +4,6 @@ The workers keep it in the times of files in the home's folder `run`. So a reade
 broker, which may be the slow ones.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The time in which this site was stopped or suspended. It heard nobody then, so that is no silence of others."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final

@@ -1,7 +1,5 @@
 """File locks, by which the processes of a home divide work. The kernel frees a lock when its process ends."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Progress texts for the long steps of a start. A start keeps its time for as long as its text changes."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress

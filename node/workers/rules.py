@@ -5,8 +5,6 @@ the invitation. The site encrypts the answer for that key and one of its own (X2
 signs it. So no message and no link has the secret in the clear.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from typing import Any
@@ -73,7 +71,7 @@ def unseal_worker_credentials(response: dict[str, Any], own: X25519PrivateKey, h
             sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], holder.encode()
         )
         document: dict[str, Any] = json.loads(opened)
-    except (KeyError, ValueError, InvalidTag):
+    except KeyError, ValueError, InvalidTag:
         raise Refusal("bad_answer", "this machine's key cannot decrypt the answer of the site") from None
     return document
 

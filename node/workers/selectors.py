@@ -1,7 +1,5 @@
 """The state of a node: present, silent or lost, and since when."""
 
-from __future__ import annotations
-
 import os
 from datetime import UTC, datetime, timedelta
 from uuid import UUID

@@ -3,8 +3,6 @@
 The invitation of a worker node is a row like the invitation of a site. It allows only the behavior that redeems it.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 from datetime import datetime, timedelta

@@ -3,8 +3,6 @@
 Only a worker ever gives the signal, so the same code runs unchanged in the web server and on the command line.
 """
 
-from __future__ import annotations
-
 import socket
 import threading
 from contextlib import suppress

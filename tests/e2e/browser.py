@@ -1,7 +1,5 @@
 """A real browser on a running site: logged in by a one-time link, with what its console complains about kept."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager

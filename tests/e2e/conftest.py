@@ -1,7 +1,5 @@
 """A site that modules share, a browser, and a window in which somebody is logged in on the site."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

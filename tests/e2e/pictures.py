@@ -6,8 +6,6 @@ job.png is the top of one that `week/test_job_page.py` saves in the folder DMS_P
 The wheel contains them, so reduce new ones to 256 colours, for example with pngquant.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from contextlib import ExitStack

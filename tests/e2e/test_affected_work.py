@@ -1,7 +1,5 @@
 """A command that affects a schedule asks on a real terminal, and warns a script."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

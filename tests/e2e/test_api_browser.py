@@ -1,7 +1,5 @@
 """The browsable API in a browser: its forms work under the site's policy, and its reference is grouped by topic."""
 
-from __future__ import annotations
-
 from playwright.sync_api import Page, expect
 
 from tests.e2e.browser import Visitor

@@ -1,7 +1,5 @@
 """`apply`, `history`, `rollback`, `promote` and `cancel` on a compose project, with real containers."""
 
-from __future__ import annotations
-
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

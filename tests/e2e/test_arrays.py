@@ -1,7 +1,5 @@
 """Arrays from the command line, on a real site."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """An array in the browser: from the form over its live page to the archive of its results."""
 
-from __future__ import annotations
-
 import tarfile
 
 import pytest

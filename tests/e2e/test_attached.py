@@ -1,7 +1,5 @@
 """`run` and `logs -f` stay attached to a real job over a failing connection, also with a site of release 0.5."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import signal

@@ -1,7 +1,5 @@
 """A site is saved while it runs, lost, and restored: what ran runs on, what was received is not received again."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

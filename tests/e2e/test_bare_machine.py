@@ -1,7 +1,5 @@
 """The package on a bare Debian with Python, pipx and git: no checkout, no npm, no compiler, offline once installed."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

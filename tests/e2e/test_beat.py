@@ -1,7 +1,5 @@
 """Beat on a running site: inside the supervisor's worker, and as the stock command beside it."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """`./dms cap` and `./dms key` as black boxes: three contexts, a chain between them, and every way to say no."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

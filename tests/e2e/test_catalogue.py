@@ -1,7 +1,5 @@
 """An app of a catalogue goes from the gallery to its web address, and through an update to a newer commit."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from playwright.sync_api import expect

@@ -1,7 +1,5 @@
 """Work that waits for other work, and arrays over a grid, on one site."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.live.operations import (

@@ -1,7 +1,5 @@
 """A deployment is changed, paused, promoted, broken and rolled back in a browser, without a reload."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A sweep on a lent machine: its live curves, and its best model in the browser, the command line and Python."""
 
-from __future__ import annotations
-
 import csv
 import tarfile
 

@@ -1,7 +1,5 @@
 """What bash completes: verbs, options, and names of deployments, which no running site leaves out in silence."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A compose file of a web server, a database, a cache and a worker: translated, validated, deployed, asked."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import socket

@@ -1,8 +1,6 @@
 """Public compose files keep every row through restarts of the site and of the engine, a full machine, and a new
 version. Their databases are real; `bench.compose` builds their images."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import signal

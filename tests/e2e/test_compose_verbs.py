@@ -1,7 +1,5 @@
 """What has the name of a verb of Compose does what Compose does."""
 
-from __future__ import annotations
-
 from contextlib import chdir
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Groups run the real PyTorch, from its template, and the real MPICH over two sites, of which one is behind NAT."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Callable, Iterator

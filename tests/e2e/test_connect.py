@@ -1,7 +1,5 @@
 """A laptop behind NAT joins a deployment's private network with plain WireGuard, on real sites in the test-bed."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Two real sites sign a contract in the browser, and agree on what ran under it, whatever happened meanwhile."""
 
-from __future__ import annotations
-
 import json
 import time
 from contextlib import closing

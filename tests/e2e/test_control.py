@@ -1,7 +1,5 @@
 """Plan, queue, quotas, drain and cancel against a real site, by the command line and REST."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from functools import partial

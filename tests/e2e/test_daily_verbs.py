@@ -1,7 +1,5 @@
 """The verbs that people know from Compose, typed in the folder of a project."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

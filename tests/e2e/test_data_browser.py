@@ -1,7 +1,5 @@
 """An invited member uploads data, publishes it, and runs a chain of jobs on it, all in the browser."""
 
-from __future__ import annotations
-
 import hashlib
 import random
 import re

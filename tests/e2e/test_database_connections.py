@@ -1,7 +1,5 @@
 """Four web processes and two workers stay below the hundred connections that PostgreSQL accepts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack

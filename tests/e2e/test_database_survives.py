@@ -1,7 +1,5 @@
 """PostgreSQL from an image with `VOLUME`, in a compose file without `volumes:`, keeps every row."""
 
-from __future__ import annotations
-
 import os
 import signal
 import tempfile

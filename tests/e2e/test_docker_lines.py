@@ -5,8 +5,6 @@ those pages, which are "What is Docker?", "Docker concepts", the workshop and Co
 docker/docs. A line that they do not have ends with `# more`.
 """
 
-from __future__ import annotations
-
 import io
 import json
 import os

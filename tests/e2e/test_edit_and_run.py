@@ -1,7 +1,5 @@
 """A person and their jobs change a project at random. Each run sees the laptop's files, and its own changes."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import random

@@ -1,7 +1,5 @@
 """A compose file gets the socket of the node's engine, here one of the test's own, once the owner has allowed it."""
 
-from __future__ import annotations
-
 import shlex
 import tempfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Every example that needs no registry, deployed as it is shipped: it reaches the state that it promises."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

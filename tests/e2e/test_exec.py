@@ -1,7 +1,5 @@
 """`./dms exec` on a running site, in a real container and a real sandbox: terminal, pipes, codes, rights, ends."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

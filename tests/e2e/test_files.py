@@ -1,7 +1,5 @@
 """Files inside allocations and volumes on a running site: copied by the command line, seen and changed in a browser."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Iterator

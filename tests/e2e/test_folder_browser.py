@@ -1,7 +1,5 @@
 """A folder that is chosen or dropped on the page "New deployment" travels with the ensemble."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

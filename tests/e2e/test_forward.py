@@ -1,7 +1,5 @@
 """`./dms forward`: ports of a container as ports of this machine, over a restart, with reasons where there are none."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import socket

@@ -1,8 +1,6 @@
 """A disk that fills while the site runs: said in a sentence everywhere, survived, and gone on from. Its disk is a small
 file system of its own."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

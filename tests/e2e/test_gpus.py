@@ -1,7 +1,5 @@
 """A lent gaming PC, from the driver to the container. Its cards are simulated, except in the test marked `gpu`."""
 
-from __future__ import annotations
-
 import json
 import os
 from concurrent.futures import ThreadPoolExecutor

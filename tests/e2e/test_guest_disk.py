@@ -1,7 +1,5 @@
 """A lender sees the disk that guests use, and removes what an ended site has left."""
 
-from __future__ import annotations
-
 import secrets
 import subprocess
 from contextlib import closing, suppress

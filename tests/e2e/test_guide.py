@@ -1,7 +1,5 @@
 """The commands of the guide, typed page by page, their output, and the words that Troubleshooting quotes."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Iterator

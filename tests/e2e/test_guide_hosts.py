@@ -1,7 +1,5 @@
 """The manual's page on three hosts, typed on machines with systemd. A fourth has the bucket, and is a worker node."""
 
-from __future__ import annotations
-
 import json
 import re
 import sys

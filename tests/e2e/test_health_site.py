@@ -1,7 +1,5 @@
 """Health checks of a running site, through its command line: waiting for healthy, and a worker that was killed."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

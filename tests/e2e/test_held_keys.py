@@ -1,7 +1,5 @@
 """Beside a running site, commands that sign go without scrypt: here they have none."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A push to a private repository reaches the running service: through the command line, curl and the page."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

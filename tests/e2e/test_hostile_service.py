@@ -4,8 +4,6 @@ The site is behind nginx with the settings in deploy/, on names below one domain
 then belong together, which is the harder case.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

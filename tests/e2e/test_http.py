@@ -1,7 +1,5 @@
 """HTTP as clients speak it: offers to upgrade a connection, and requests that are not well-formed."""
 
-from __future__ import annotations
-
 import json
 import socket
 import time

@@ -1,7 +1,5 @@
 """deploy/compose.yaml under Compose, with the image of the Dockerfile. Its workloads run on the machine's engine."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """An executor from another package runs a service on an unchanged site."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -1,7 +1,5 @@
 """The main job on a real site, through the command line, REST, the admin and WebSockets. It runs on any machine."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

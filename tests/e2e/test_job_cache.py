@@ -1,7 +1,5 @@
 """Each person of a borrowing site has a cache on the lender, who sees and clears it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The curves of a job on a lent machine: while it runs, while the lender is off, and after its end."""
 
-from __future__ import annotations
-
 import pytest
 from playwright.sync_api import expect
 

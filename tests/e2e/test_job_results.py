@@ -1,7 +1,5 @@
 """A job's results in the browser, the command line and the Python API, while it runs and after its end."""
 
-from __future__ import annotations
-
 import os
 import tarfile
 from contextlib import closing

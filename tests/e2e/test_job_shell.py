@@ -1,7 +1,5 @@
 """`exec` and `ssh` in a failed or stopped job, on the site's own machine and on a lender's."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`./dms key` as a black box: keys made, taken over from elsewhere, listed and deleted, with no site anywhere."""
 
-from __future__ import annotations
-
 import json
 import stat
 from pathlib import Path

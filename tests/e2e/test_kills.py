@@ -1,7 +1,5 @@
 """Whatever is killed, the rows say what is to be done: work goes on, and what runs is taken over, never doubled."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import docker

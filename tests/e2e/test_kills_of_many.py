@@ -1,7 +1,5 @@
 """The worker's kills of `test_kills`, on a site with two web processes and two workers on PostgreSQL."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

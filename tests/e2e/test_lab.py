@@ -3,8 +3,6 @@
 The soak has ten people with forty deployments, and a release run three people with six.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A laptop with only the client uses a self-signed site, and a lent machine with a simulated GPU."""
 
-from __future__ import annotations
-
 import html
 import os
 import re

@@ -1,7 +1,5 @@
 """One real site lends its machine to another. The guest reaches what the owner allows, and nothing else."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from dataclasses import dataclass

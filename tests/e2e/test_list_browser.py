@@ -1,7 +1,5 @@
 """A chain and the list's actions in the browser, while live updates arrive."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The log on the page: searched as a whole where it is kept, safe to look at, with times, deleted in the end."""
 
-from __future__ import annotations
-
 import json
 
 from playwright.sync_api import Browser, expect

@@ -1,7 +1,5 @@
 """A site that knows no other one, and has no libp2p host."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

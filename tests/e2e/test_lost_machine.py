@@ -1,7 +1,5 @@
 """Regular backups of a running site: it comes back from its repository and key alone, and proofs find damage."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager

@@ -1,7 +1,5 @@
 """The main job as a person does it: up, onboard, deploy, look, shut down, with the real command line and Docker."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path
@@ -155,6 +153,6 @@ def test_a_demo_that_cannot_be_placed_says_why(site: Site) -> None:
 def _alive(site: Site) -> bool:
     try:
         os.kill(int((site.home / "run" / "supervisor.pid").read_text()), 0)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return True

@@ -1,7 +1,5 @@
 """A day's work on Docker 28 with the containerd image store, and on Podman."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

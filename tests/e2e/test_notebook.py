@@ -1,7 +1,5 @@
 """A real JupyterLab, opened by a team: on this site, and on a joined one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """A real site tells a webhook of what happens to real containers, and stays quiet about what their owner watches."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from dataclasses import dataclass, field

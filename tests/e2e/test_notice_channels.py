@@ -1,7 +1,5 @@
 """Channels on a running site: the command line, the worker's turns, and the bell in a browser."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import httpx

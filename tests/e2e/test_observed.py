@@ -1,7 +1,5 @@
 """One submission is followed from the request through the worker; lines go to a collector; figures are told."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Logging in through a provider that is a process of its own, in a real browser: refused, invited, connected, down."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Services on origins of their own: requests and answers of any size, WebSockets, and who gets in."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import socket

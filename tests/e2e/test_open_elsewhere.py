@@ -1,7 +1,5 @@
 """Ports of what runs on another site: reached as if it ran here, and by nobody else."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The command line on macOS, which has no site of its own, and the packages of other systems."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A real PyTorch training on a friend's PC, through a night. It computes on the CPU, and holds a simulated card."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

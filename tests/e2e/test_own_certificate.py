@@ -1,7 +1,5 @@
 """Two sites that listen with certificates they made themselves: joined by a link, known by their signed records."""
 
-from __future__ import annotations
-
 import hashlib
 import shutil
 import ssl

@@ -1,7 +1,5 @@
 """The package as people install it: built here, installed beside other packages, without the checkout."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The pages in a real browser on a real site: log in, deploy from the editor, watch it run, follow its log, stop it."""
 
-from __future__ import annotations
-
 import json
 import re
 from datetime import UTC, datetime

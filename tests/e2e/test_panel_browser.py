@@ -1,7 +1,5 @@
 """The main job in the admin panel alone: onboard a machine, deploy, see it run, stop it."""
 
-from __future__ import annotations
-
 import re
 
 from playwright.sync_api import expect

@@ -1,7 +1,5 @@
 """The pages of other sites in a real browser, with two real sites that have joined each other."""
 
-from __future__ import annotations
-
 import os
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack

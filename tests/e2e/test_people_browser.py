@@ -1,7 +1,5 @@
 """A person in a real browser: invited, refused in words, with an authenticator app, with a passkey; and shut out."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

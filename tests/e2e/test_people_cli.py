@@ -1,7 +1,5 @@
 """`people`, `activity`, `actor`, `invite` and `join` as black boxes on a site: what each prints, is worth, refuses."""
 
-from __future__ import annotations
-
 import json
 import os
 import sqlite3

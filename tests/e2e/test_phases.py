@@ -1,7 +1,5 @@
 """A deployment that is stopped, or whose deadline passes, frees all it held, whatever phase it is in."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 from typing import Any

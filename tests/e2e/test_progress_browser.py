@@ -1,7 +1,5 @@
 """Progress bars on the pages of a job: one line in its log, and the card with its figures."""
 
-from __future__ import annotations
-
 import pytest
 from playwright.sync_api import Browser, expect
 

@@ -1,7 +1,5 @@
 """The Python API, against a real site."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

@@ -1,7 +1,5 @@
 """A site whose broker is a Redis server of somebody else's: over TCP, with a password, in a database of its own."""
 
-from __future__ import annotations
-
 import secrets
 import subprocess
 from collections.abc import Iterator

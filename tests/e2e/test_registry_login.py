@@ -1,7 +1,5 @@
 """A login for a registry, kept as a secret: the deployments of its owner pull private images with it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 The shared data holds a folder of each release, whose program `check` does all of it against a checkout.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.live.release_checks import CHECK_S, run_release_check

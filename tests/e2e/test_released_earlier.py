@@ -1,7 +1,5 @@
 """The checks of `test_released.py` for the releases before 0.3."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.live.release_checks import CHECK_S, run_release_check

@@ -1,7 +1,5 @@
 """`deploy --replace` with real containers: what works is stopped only for a version that is ready to start."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A Git repository stands in place of a folder: for `run`, in an ensemble and a compose file, and on the page."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """REST is enough by itself: the manual's curl calls, and a client from openapi-python-client."""
 
-from __future__ import annotations
-
 import io
 import os
 import random

@@ -1,7 +1,5 @@
 """The site of a job keeps a copy of its results, and serves that while the job's machine is off."""
 
-from __future__ import annotations
-
 import hashlib
 import socket
 

@@ -1,7 +1,5 @@
 """While a worker node is off, the copy of a job's results is shown, and the job can continue from it."""
 
-from __future__ import annotations
-
 import tarfile
 from collections.abc import Iterator
 

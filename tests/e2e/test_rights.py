@@ -1,7 +1,5 @@
 """The command line says what is public, and why a followed log has ended."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """A site on a rootless engine with version 2 control groups: limits, a health check and Open."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from urllib.parse import urlsplit
 

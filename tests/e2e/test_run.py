@@ -1,7 +1,5 @@
 """`./dms run` against a real site: log, exit code, reasons, time limit, Ctrl-C."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

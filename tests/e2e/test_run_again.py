@@ -1,7 +1,5 @@
 """The same `run` again on a real site: it continues an unfinished job with today's code and its results."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

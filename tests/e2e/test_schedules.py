@@ -1,7 +1,5 @@
 """Schedules on a running site: from the command line and in a browser, and with workers that are killed."""
 
-from __future__ import annotations
-
 import json
 import time
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """`run train.py` on a real site: attached, in a grid, after another job, on a schedule, and from Python."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Iterator

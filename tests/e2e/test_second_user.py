@@ -1,7 +1,5 @@
 """A second person sees nothing of the first person's work, runs their own, and can be shut out at once."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass

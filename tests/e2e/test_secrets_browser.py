@@ -1,7 +1,5 @@
 """The page of secrets: it takes values and shows names, owners and users, on wide and narrow windows."""
 
-from __future__ import annotations
-
 from playwright.sync_api import expect
 
 from tests.e2e.browser import Visitor

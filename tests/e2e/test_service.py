@@ -1,7 +1,5 @@
 """The site as a service: installed on two machines with one command each, upgraded, and removed again."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

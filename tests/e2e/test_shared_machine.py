@@ -1,7 +1,5 @@
 """One small machine for several workloads: who starts before whom, and who ends when memory runs out."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

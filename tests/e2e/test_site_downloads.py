@@ -1,7 +1,5 @@
 """Uploads, results and datasets travel between two real sites as streams."""
 
-from __future__ import annotations
-
 import hashlib
 import random
 import re

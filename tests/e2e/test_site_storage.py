@@ -1,7 +1,5 @@
 """A running site moves to a storage. Then it needs neither the files in its home, nor the node that ran its work."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """A container sleeps, and curl, ssh and forward wake it with its files: here, and on a lent machine."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 

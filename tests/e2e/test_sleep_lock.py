@@ -1,7 +1,5 @@
 """A lender's PC under a real systemd: logind's sleep lock, and the start at boot."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from dataclasses import dataclass

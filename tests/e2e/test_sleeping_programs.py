@@ -1,7 +1,5 @@
 """Real JupyterLab sleeps and wakes in a browser, and a real llama.cpp server grows and shrinks under `openai`."""
 
-from __future__ import annotations
-
 import json
 import threading
 import time

@@ -1,7 +1,5 @@
 """A job on a lender starts although its upload and its pull take longer than its deadline, unless they stand still."""
 
-from __future__ import annotations
-
 import io
 import os
 import secrets

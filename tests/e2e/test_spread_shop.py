@@ -3,8 +3,6 @@
 The tests share one deployment and run in order. The last one ends it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """OpenSSH's own programs, and those that use them, work with a deployment whose image has only a shell."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import pty

@@ -3,8 +3,6 @@
 Both run the same image. sshd runs in inetd mode, in a container without a network.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """Further runs of OpenSSH share one background server, and behave as if each had its own."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """A stopped service starts again as it was, by the command line."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.live import operations

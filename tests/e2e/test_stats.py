@@ -1,7 +1,5 @@
 """What running work uses, as people see it in `stats` and in the charts, and what else is on the machine."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """The README's stock commands, typed in a clean checkout with a new virtual environment."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import signal

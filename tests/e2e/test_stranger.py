@@ -1,7 +1,5 @@
 """Somebody who has just come: an odd home, a terminal, Ctrl-C where people press it, wrong input on a live site."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

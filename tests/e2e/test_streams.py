@@ -1,7 +1,5 @@
 """Logs, usage and terminals of what runs on another site: as if it ran here, whatever is killed meanwhile."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

@@ -1,7 +1,5 @@
 """`volumes sync` brings a folder into a volume and back, and a workspace from its template keeps what is installed."""
 
-from __future__ import annotations
-
 import os
 import random
 import subprocess

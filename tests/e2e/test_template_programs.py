@@ -1,7 +1,5 @@
 """People deploy templates with the form, and use the real programs in a browser."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The second day of each template of a service, with its real program: a crash, a stop, an update and a restore."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import closing
 from dataclasses import replace

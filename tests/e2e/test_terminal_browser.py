@@ -1,7 +1,5 @@
 """The terminal page in a real browser: type, see, resize, paste, leave by keyboard, end, come back."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

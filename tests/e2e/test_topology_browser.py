@@ -1,7 +1,5 @@
 """The drawing of the network and its card on the overview, with 300 sites that a stand-in for the host sees."""
 
-from __future__ import annotations
-
 import json
 import os
 import socketserver

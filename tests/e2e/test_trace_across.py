@@ -1,7 +1,5 @@
 """One trace follows a deployment from its submission to a container on another site, and back."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass

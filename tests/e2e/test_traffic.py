@@ -1,7 +1,5 @@
 """What goes in and out of a running allocation: its ports and its disk."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import closing

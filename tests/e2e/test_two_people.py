@@ -1,7 +1,5 @@
 """Two people on one site: a share takes over no name, and nobody takes all of a supply."""
 
-from __future__ import annotations
-
 import json
 import select
 import socket

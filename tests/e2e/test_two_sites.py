@@ -1,7 +1,5 @@
 """Strangers, members, and strangers again: three sites on one machine, told apart by home and port."""
 
-from __future__ import annotations
-
 import base64
 import json
 import sqlite3

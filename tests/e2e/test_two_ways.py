@@ -1,7 +1,5 @@
 """A site starts its libp2p host when it needs one, and then connects by both HTTPS and libp2p."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

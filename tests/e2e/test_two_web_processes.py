@@ -1,7 +1,5 @@
 """Two web processes on one home and one Redis. Each has its own port, so that a test chooses who answers."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -1,7 +1,5 @@
 """A web application with PostgreSQL is updated while people use it, here and on a provider. Nobody notices."""
 
-from __future__ import annotations
-
 import json
 import threading
 import time

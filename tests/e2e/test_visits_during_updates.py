@@ -1,7 +1,5 @@
 """No request through the web address fails while a service is updated or scaled, here and on another site."""
 
-from __future__ import annotations
-
 import json
 import os
 import threading

@@ -1,7 +1,5 @@
 """A single virtual machine on a running site, from the download of its image to its end."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """A database that is being written is saved and comes back whole, from the command line and from the pages."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Volumes as people use them: what they hold counts once, what is found costs nothing, and they can be deleted."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Work on two sites behind NAT finds a direct way, a relayed one, or says that there is none."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Signed envelopes against a running site: over REST and with the command line, locally and from elsewhere."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 from collections.abc import Iterator

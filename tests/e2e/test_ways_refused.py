@@ -1,7 +1,5 @@
 """What no way in lets pass: forbidden options by three ways, and nonsense sent to every behavior."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

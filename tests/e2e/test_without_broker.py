@@ -1,7 +1,5 @@
 """Leases between two real sites whose Redis is silent: healthy work stays, and work without a lease ends."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta

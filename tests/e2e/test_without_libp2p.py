@@ -1,7 +1,5 @@
 """The commands of the README neither install nor import libp2p."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.live.operations import onboard_when_free

@@ -3,8 +3,6 @@
 A process of its own, so that it can run on any database: DATABASE_URL or DMS_HOME say which.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import signal

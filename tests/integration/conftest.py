@@ -1,7 +1,5 @@
 """Fixtures shared by the tests against real parts."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterator
 

@@ -4,8 +4,6 @@ A process of its own, so that it can run on any database: DATABASE_URL or DMS_HO
 and ends with 0 when no worker was ever refused by the database and rows and ledger agreed each time.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial

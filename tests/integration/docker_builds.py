@@ -1,7 +1,5 @@
 """Requests for images that a node builds; the images are removed afterwards."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterator
 from pathlib import Path

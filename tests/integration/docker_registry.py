@@ -1,7 +1,5 @@
 """A real registry (Debian's docker-registry) on loopback, behind a relay that can be slow, and images to pull."""
 
-from __future__ import annotations
-
 import base64
 import gzip
 import hashlib

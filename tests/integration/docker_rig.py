@@ -1,7 +1,5 @@
 """A Docker executor of a node of its own on the real engine; everything it made is removed afterwards."""
 
-from __future__ import annotations
-
 import time
 import uuid
 from collections.abc import Callable, Iterator
@@ -24,7 +22,7 @@ WAIT_S = 30.0
 T = TypeVar("T")
 
 
-def wait_for(look: Callable[[], T], what: str, wait_s: float = WAIT_S) -> T:
+def wait_for[T](look: Callable[[], T], what: str, wait_s: float = WAIT_S) -> T:
     """Return the first true value of `look()`; fail after `wait_s`."""
     return services.wait_for(look, what=what, timeout_s=wait_s)
 

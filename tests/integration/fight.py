@@ -5,8 +5,6 @@ fights, and ends with 0 when nothing was ever over-subscribed; otherwise a trace
 The port range of the fight is four ports: DMS_PORT_RANGE_FROM and DMS_PORT_RANGE_TO.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A node on a machine in namespaces without a way out, with mock servers on the machine, beside it and far away."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass

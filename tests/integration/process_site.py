@@ -1,7 +1,5 @@
 """Executors of sandboxed processes for tests: a node of its own each, nothing left behind."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import shutil

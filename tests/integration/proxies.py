@@ -1,7 +1,5 @@
 """nginx and Caddy as Debian ships them, with the settings in deploy/. Only places and ports are this machine's."""
 
-from __future__ import annotations
-
 import os
 import re
 import socket

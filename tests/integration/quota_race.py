@@ -4,8 +4,6 @@ A process of its own, so that it can run on any database: DATABASE_URL or DMS_HO
 never more was let in, or committed, than the limit allows, and never less.
 """
 
-from __future__ import annotations
-
 import sys
 from functools import partial
 

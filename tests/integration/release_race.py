@@ -4,8 +4,6 @@ It needs PostgreSQL, which DATABASE_URL names. The released line has expired, so
 The program ends with 0 when neither has been ended for a deadlock.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from datetime import timedelta

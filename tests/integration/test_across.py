@@ -1,7 +1,5 @@
 """Ensembles over three real sites with an engine each: placed by every constraint, reached, lost, and taken down."""
 
-from __future__ import annotations
-
 import functools
 import json
 import socket

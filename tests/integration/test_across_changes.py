@@ -1,7 +1,5 @@
 """A move to a busy site, and a replacement on a full one. The engines are the judge."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from pathlib import Path

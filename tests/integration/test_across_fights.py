@@ -1,7 +1,5 @@
 """Cancelled and too late in every phase, many at once, and two who want the same core: over real sites."""
 
-from __future__ import annotations
-
 import json
 import threading
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Compose projects and groups over several sites start in their order, or together. The engines are the judge."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

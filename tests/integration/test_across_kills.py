@@ -4,8 +4,6 @@ A history is checked after each case: every container start and end, from the en
 caller was told that it was taken has had its effect.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """A site that is cut off for longer than its lease: what it had runs elsewhere, and never in both places."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

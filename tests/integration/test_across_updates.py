@@ -1,7 +1,5 @@
 """Updates of what runs on other sites: only what has changed is touched. The engines are the judge."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """An array over three real sites, one of which dies."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections import Counter

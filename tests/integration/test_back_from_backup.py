@@ -3,8 +3,6 @@
 Each machine has a network, a Docker Engine and a home of its own. restic makes the backups.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Beat's scheduler with a real Redis: its lease, the nodes that it follows, and the queues that it fills."""
 
-from __future__ import annotations
-
 import json
 import logging
 import time

@@ -1,7 +1,5 @@
 """A connection whose log was taken away is given up, and the next task connects anew."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

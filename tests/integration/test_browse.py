@@ -1,7 +1,5 @@
 """Files of a real container and real sandboxes, with and without the right to read them directly."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

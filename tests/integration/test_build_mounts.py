@@ -1,7 +1,5 @@
 """The caches and the secrets of builds, on a real engine."""
 
-from __future__ import annotations
-
 import base64
 from pathlib import Path
 

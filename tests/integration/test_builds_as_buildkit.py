@@ -1,7 +1,5 @@
 """Docker 28 with BuildKit is the judge: each Dockerfile gives the same files and the same settings here."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import os

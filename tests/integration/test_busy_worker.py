@@ -1,7 +1,5 @@
 """The stock worker in the middle of long work: it stops within seconds, and hanging pulls delay nothing else."""
 
-from __future__ import annotations
-
 import copy
 import json
 import secrets

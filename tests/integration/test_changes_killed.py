@@ -4,8 +4,6 @@
 engine has lost its events.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sqlite3

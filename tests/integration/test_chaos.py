@@ -1,7 +1,5 @@
 """Everything but the database is killed at random moments: nothing acknowledged is lost, nothing runs twice."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 

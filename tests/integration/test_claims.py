@@ -1,7 +1,5 @@
 """A claim has one owner, among workers that race, pause and die, on SQLite and on PostgreSQL."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.examples import is_soak

@@ -1,7 +1,5 @@
 """Containers of release 0.4 outlast the upgrade: running ones continue, and others start with their files."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime, timedelta
 

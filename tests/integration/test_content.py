@@ -3,8 +3,6 @@
 The engine that runs the services is the judge.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import uuid

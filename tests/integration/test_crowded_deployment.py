@@ -1,7 +1,5 @@
 """Many workers at one deployment neither deadlock nor write over one another, on SQLite and on PostgreSQL."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.examples import is_soak

@@ -1,7 +1,5 @@
 """Data comes from servers into volumes, goes as a dataset to lent machines, and along a chain over two sites."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json

@@ -1,7 +1,5 @@
 """A delegated control group of version 2, as systemd makes it: with the site's own processes in it."""
 
-from __future__ import annotations
-
 import errno
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The settings in deploy/, read by the programs they are for, as Debian ships them."""
 
-from __future__ import annotations
-
 import json
 import ssl
 import threading

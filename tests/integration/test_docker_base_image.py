@@ -1,7 +1,5 @@
 """The reserved image: built from this machine when it is missing or stale, once, whoever asks."""
 
-from __future__ import annotations
-
 import os
 import uuid
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Images that a node builds from an uploaded folder, on a real engine."""
 
-from __future__ import annotations
-
 import threading
 import time
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A kept container that gets other GPUs, ports or secrets is replaced, and the new one has its files."""
 
-from __future__ import annotations
-
 import os
 import socket
 import uuid

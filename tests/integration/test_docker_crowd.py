@@ -1,7 +1,5 @@
 """Many starts at once on the real engine."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 from tests.integration.docker_rig import Rig

@@ -1,7 +1,5 @@
 """`doctor` starts a real container, and leaves nothing behind."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Two networks of one name, which an engine makes when a request times out and is repeated."""
 
-from __future__ import annotations
-
 import pytest
 import requests
 from docker import APIClient, DockerClient

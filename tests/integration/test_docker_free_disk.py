@@ -1,7 +1,5 @@
 """A container that uses free disk writes beyond its reservation, and saves before it ends at the limit."""
 
-from __future__ import annotations
-
 import pytest
 
 from deployments.models import Allocation

@@ -1,7 +1,5 @@
 """GPUs on the real engine with an emulated driver: a container sees those that it holds, and no others."""
 
-from __future__ import annotations
-
 import json
 import os
 import time

@@ -1,7 +1,5 @@
 """Who may use the images that builds, private pulls and the machine's owner leave on a real engine."""
 
-from __future__ import annotations
-
 import time
 import uuid
 from collections.abc import Iterator

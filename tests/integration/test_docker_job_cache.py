@@ -1,7 +1,5 @@
 """Jobs get their person's cache on the real engine."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import uuid

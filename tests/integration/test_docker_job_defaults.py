@@ -1,7 +1,5 @@
 """A job finds shared memory, an account and a number of threads that fit it, on the real engine."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

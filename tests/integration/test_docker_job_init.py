@@ -1,7 +1,5 @@
 """The first process of a job passes a stop on to the whole job, and is invisible otherwise."""
 
-from __future__ import annotations
-
 import shutil
 import tarfile
 import uuid

@@ -1,7 +1,5 @@
 """Engines that cannot apply all limits run containers without them, and say so. The real engine is behind a proxy."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import socket

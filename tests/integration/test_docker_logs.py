@@ -1,7 +1,5 @@
 """Logs of real containers: separated, followed to the last line, and given up when nobody reads."""
 
-from __future__ import annotations
-
 import hashlib
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Ports of the host, the private bridge of a deployment, and names in it."""
 
-from __future__ import annotations
-
 import socket
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing

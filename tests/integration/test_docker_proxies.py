@@ -1,7 +1,5 @@
 """Containers and builds get the proxies of Docker's config.json. Docker's own client is the judge."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from functools import partial

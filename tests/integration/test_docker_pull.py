@@ -1,7 +1,5 @@
 """Pulls against a real registry: progress, and each way to fail by its name."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json

@@ -1,7 +1,5 @@
 """The real uv installs a job's packages in its container, from an index in the same network."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import threading

@@ -1,7 +1,5 @@
 """The followed log of a task on the real engine, also when its recording is empty or breaks off."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 

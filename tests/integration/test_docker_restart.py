@@ -1,7 +1,5 @@
 """An engine that restarts: what it ended says so, and what it left alone runs on. With an engine of the test's own."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import tempfile

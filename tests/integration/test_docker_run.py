@@ -1,7 +1,5 @@
 """Containers on the real engine: how they start, what they get, how they end, and what is said about it."""
 
-from __future__ import annotations
-
 import json
 import os
 import threading

@@ -1,7 +1,5 @@
 """The node asks for labels on its own folders only. The engine is real, but its report of SELinux is simulated."""
 
-from __future__ import annotations
-
 import pytest
 from docker import APIClient
 

@@ -1,7 +1,5 @@
 """Containers that may use more than they reserve: how they share busy cores, and whom the kernel ends for memory."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterator
 from pathlib import Path

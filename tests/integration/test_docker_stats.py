@@ -1,7 +1,5 @@
 """What containers use, against the real engine: by their control groups' files, and by the engine's own answer."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from dataclasses import replace

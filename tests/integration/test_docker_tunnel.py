@@ -1,7 +1,5 @@
 """An engine in a network namespace of its own, like a rootless one: its containers are reached through its API."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import socket

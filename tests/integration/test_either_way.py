@@ -1,7 +1,5 @@
 """Two sites with one way between them, HTTPS or libp2p; and what one loses, the other carries."""
 
-from __future__ import annotations
-
 import functools
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Three sites that know each other: one ends another, which the third goes on to know, and invites it again later."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

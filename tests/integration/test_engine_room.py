@@ -1,7 +1,5 @@
 """Faults in the engine room: each ends with its reason, none keeps others waiting, no log is lost on the way."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable, Iterator
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """An executor's `prepare` refuses what is certain not to start, and nothing that would start."""
 
-from __future__ import annotations
-
 import subprocess
 import uuid
 from collections.abc import Iterator

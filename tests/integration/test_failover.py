@@ -1,7 +1,5 @@
 """One process and real servers that fall silent, or whose term is over."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Guarded containers on a real engine and kernel. Each control runs without the firewall, and shows the leak."""
 
-from __future__ import annotations
-
 import socket
 from ipaddress import IPv4Network
 

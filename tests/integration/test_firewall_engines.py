@@ -1,7 +1,5 @@
 """The firewall on Docker 28 and Podman, each in a namespace whose only link leads to a mock network."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace

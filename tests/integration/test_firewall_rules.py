@@ -1,7 +1,5 @@
 """The owner's rules and an ensemble's wish, on two real sites with local networks that lead nowhere."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator

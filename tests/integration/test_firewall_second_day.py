@@ -1,7 +1,5 @@
 """The firewall from the first packet, over restarts, and beside other programs that change the machine's rules."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

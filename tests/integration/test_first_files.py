@@ -1,7 +1,5 @@
 """The files with which a container and its new volumes begin, and the large files that it leaves."""
 
-from __future__ import annotations
-
 import io
 import itertools
 import os

@@ -1,7 +1,5 @@
 """The engine asks a registry in the owner's network for a guest only if the owner has named it."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Iterator

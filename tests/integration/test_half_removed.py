@@ -1,7 +1,5 @@
 """A Docker Engine that was killed while it removed a network starts again."""
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Health checks asked of real containers and sandboxes: good answers, bad ones, hostile ones, all bounded."""
 
-from __future__ import annotations
-
 import os
 import socket
 import threading
@@ -285,7 +283,7 @@ def test_concurrent_commands_each_return_their_exit_code(bench: Bench) -> None:
     def one() -> None:
         try:
             codes.append(bench.executor.run_inside(run, ["sh", "-c", "exit 7"], timeout_s=60, max_bytes=9)[0])
-        except (ExecutorError, CommandTimeoutError):
+        except ExecutorError, CommandTimeoutError:
             codes.append(-1)
 
     threads = [threading.Thread(target=one) for _ in range(12)]

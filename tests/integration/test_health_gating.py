@@ -1,7 +1,5 @@
 """Health decides: dependents wait for it, what hangs is ended for it, a deadline names it. Real containers."""
 
-from __future__ import annotations
-
 import uuid
 from typing import Any
 

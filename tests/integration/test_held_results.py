@@ -1,7 +1,5 @@
 """Results that a node cannot store stay in their container or sandbox, for a bounded time and size."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Iterator

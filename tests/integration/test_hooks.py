@@ -1,7 +1,5 @@
 """Hooks on the real engine: their output, their failures, their limits, and a worker that dies meanwhile."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

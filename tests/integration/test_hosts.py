@@ -1,7 +1,5 @@
 """A site of three hosts under real Patroni, beside another site. Hosts are lost in turn while people work."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal
@@ -62,7 +60,7 @@ class Cluster:
             with suppress(httpx.ConnectError):
                 try:
                     answer = self.post(host, path, **payload)
-                except (httpx.TimeoutException, httpx.ReadError, httpx.RemoteProtocolError):
+                except httpx.TimeoutException, httpx.ReadError, httpx.RemoteProtocolError:
                     break
                 if answer.status_code >= 500:
                     break

@@ -1,7 +1,5 @@
 """A worker node joins a site that has several hosts."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.site import running_site

@@ -1,7 +1,5 @@
 """A home of an earlier release becomes the first of three hosts, and its machine is then removed for good."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

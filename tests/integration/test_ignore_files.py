@@ -1,7 +1,5 @@
 """An ignore file leaves out what Docker leaves out. The judge is the context that the real `docker build` sends."""
 
-from __future__ import annotations
-
 import io
 import os
 import random

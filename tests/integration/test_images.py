@@ -1,7 +1,5 @@
 """Images from a real registry: the site counts and deletes those that it has pulled, and no others."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """A first start that is killed while it installs leaves no process behind, and the next one succeeds at once."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

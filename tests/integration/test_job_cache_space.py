@@ -1,7 +1,5 @@
 """A cache counts as the disk of its jobs, gives way to them, and is never cleared under one."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

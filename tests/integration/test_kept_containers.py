@@ -1,7 +1,5 @@
 """With `keep_container`, all attempts of an allocation run in one container, whose files stay."""
 
-from __future__ import annotations
-
 import shutil
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A day's work on two sites that are starved of processor time. It all ends right."""
 
-from __future__ import annotations
-
 import os
 from contextlib import ExitStack, suppress
 from pathlib import Path

@@ -11,7 +11,7 @@ from tests.support.races import run_race
 PORTS = {"DMS_PORT_RANGE_FROM": "20000", "DMS_PORT_RANGE_TO": "20003"}
 
 
-def fight(home: Path, threads: int, seed: int, **environment: str) -> "subprocess.Popen[str]":
+def fight(home: Path, threads: int, seed: int, **environment: str) -> subprocess.Popen[str]:
     copy_into_home(home, environment.get("DATABASE_URL", ""))
     clean = {name: value for name, value in os.environ.items() if name != "DATABASE_URL"}
     return subprocess.Popen(
@@ -26,7 +26,7 @@ def fight(home: Path, threads: int, seed: int, **environment: str) -> "subproces
     )
 
 
-def finished(process: "subprocess.Popen[str]") -> None:
+def finished(process: subprocess.Popen[str]) -> None:
     output, _ = process.communicate(timeout=150)
     assert process.returncode == 0, output[-4000:]
 

@@ -1,7 +1,5 @@
 """The curves of the files that the real Lightning writes, through a crash and a resume."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """What has written something is read to its last byte, however slowly, over its end and its removal."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Two engines in namespaces follow one plan: subnets, addresses, names, and what is left after the end."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Network

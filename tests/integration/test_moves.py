@@ -1,7 +1,5 @@
 """A service that writes all the time moves between two providers, and whoever dies meanwhile, no row is lost."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """The browser libraries are installed for a user without a home, too, such as that of the systemd service."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The whole way through a provider that others made, in a process of its own, without a browser."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 from urllib.parse import urlsplit

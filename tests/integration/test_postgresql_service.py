@@ -1,7 +1,5 @@
 """What `install --address` and a backup assume about PostgreSQL, judged by a real one."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """An allocation is prepared without being started: on the real engine, with the worker's turns taken by hand."""
 
-from __future__ import annotations
-
 import shutil
 import time
 import uuid

@@ -1,7 +1,5 @@
 """Preparing a home: everything made once, by however many at once, and opened again by the next start."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """A running site started with an open umask, and after it was left open by an earlier release: nobody else reads it."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What a sandboxed process can see and reach, for both programs that make sandboxes."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Iterator

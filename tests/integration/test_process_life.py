@@ -1,7 +1,5 @@
 """Limits, causes, logs and adoption of sandboxed processes, for both programs that make sandboxes."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

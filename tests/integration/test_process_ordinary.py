@@ -1,7 +1,5 @@
 """The sandbox for a worker that is an ordinary user: with and without a delegated control group."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

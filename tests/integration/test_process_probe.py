@@ -1,7 +1,5 @@
 """The test sandboxes of an executor leave nothing behind."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """What sandboxes use, in real ones."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

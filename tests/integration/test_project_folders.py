@@ -1,7 +1,5 @@
 """A job's large folder stays on the machine, so a run costs what has changed. `e2e/test_edit_and_run.py` has more."""
 
-from __future__ import annotations
-
 import io
 import json
 import re

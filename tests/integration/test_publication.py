@@ -1,7 +1,5 @@
 """A machine takes the release of its site from the database, and only the one that root of the host node signed."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Nobody gets more than their quota by asking many times at once, on SQLite and on PostgreSQL."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.races import run_race

@@ -1,7 +1,5 @@
 """Rows and what runs are brought together again after anything: real sandboxes, real rows, no worker needed."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from datetime import timedelta

@@ -4,8 +4,6 @@ Every ensemble has a chain a <- b <- c, of which b fails, and somebody who is no
 the owner sees: attempts, timeline, page.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from itertools import pairwise
 from typing import Any

@@ -1,7 +1,5 @@
 """A Redis behind TLS (`rediss://`): every kind of client of a site believes known certificates alone."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

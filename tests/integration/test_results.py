@@ -1,7 +1,5 @@
 """A folder travels with `run`, and what the command writes comes back, from this site and from a joined one."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """A job whose machine has no space for its log or its results waits, and then continues without a loss."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The next attempt of a job finds the results of the last one in its container."""
 
-from __future__ import annotations
-
 import importlib
 import os
 import shutil

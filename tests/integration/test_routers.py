@@ -1,7 +1,5 @@
 """Routers join the bridges of two engines, one of them behind NAT, and let nothing else pass."""
 
-from __future__ import annotations
-
 import json
 import socket
 from collections.abc import Iterator

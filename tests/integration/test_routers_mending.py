@@ -1,7 +1,5 @@
 """Routers find a way by themselves, and find it again after a failure."""
 
-from __future__ import annotations
-
 import random
 import socket
 from collections.abc import Iterator

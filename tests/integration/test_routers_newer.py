@@ -1,7 +1,5 @@
 """A router on a newer Docker and one on Podman find each other. Each engine has a namespace without a way out."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Two sites use the engine of one machine, and each has routers there."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.engine_machines import create_machines

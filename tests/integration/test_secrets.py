@@ -1,7 +1,5 @@
 """Secrets on this site and on a joined one: the workload gets them, and nobody else finds the values anywhere."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Deployments with several networks on the real engine: who finds whom, updates, fronts, subnets and their end."""
 
-from __future__ import annotations
-
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 

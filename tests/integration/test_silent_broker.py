@@ -1,7 +1,5 @@
 """Wake-ups and a real Redis that accepts connections but does not answer."""
 
-from __future__ import annotations
-
 import os
 import signal
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Behind nginx and Caddy with the files in deploy/: secure cookies, redirects to https, WebSockets, the local CLI."""
 
-from __future__ import annotations
-
 import re
 import ssl
 from collections.abc import Iterator

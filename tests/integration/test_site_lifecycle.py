@@ -1,7 +1,5 @@
 """A site starts, restarts what dies, stops within its time, and starts again whatever was left behind."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Why a site does not start: one clear sentence each, and nothing left running."""
 
-from __future__ import annotations
-
 import json
 import socket
 from collections.abc import Iterator

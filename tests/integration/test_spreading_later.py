@@ -1,7 +1,5 @@
 """A deployment that runs on one real site spreads to a second one and shrinks again. Its container stays the same."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """`manage.py migrate` and `createsuperuser` leave a complete site, and refuse what would harm one."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import sqlite3

@@ -1,7 +1,5 @@
 """Web processes, workers and beat without a supervisor: their Redis, `./dms` beside them, and what they lack."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """`celery -A dmsweb worker` without a supervisor: its options, several of them on one home, and Celery's monitors."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

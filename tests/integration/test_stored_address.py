@@ -1,7 +1,5 @@
 """A site with two web processes gets its address while it runs, behind the nginx of deploy/."""
 
-from __future__ import annotations
-
 import re
 import ssl
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A container gets a folder inside a volume, and no link of a workload leads that mount out of the volume."""
 
-from __future__ import annotations
-
 import io
 import tarfile
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """One instance takes over from another on the real engine: names, addresses, fronts, open connections and readiness."""
 
-from __future__ import annotations
-
 import http.client
 import shutil
 import socket

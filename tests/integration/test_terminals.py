@@ -1,7 +1,5 @@
 """Commands inside a real container and real sandboxes: bytes, exit codes, windows, signals, and their end."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import os

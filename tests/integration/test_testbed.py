@@ -1,7 +1,5 @@
 """Test-beds: three real sites in namespaces, partitions that are felt, kills that are survived, and no traces left."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

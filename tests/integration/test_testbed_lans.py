@@ -1,7 +1,5 @@
 """Local networks, NATs and changed addresses of a test-bed do what tests of firewall and routers rely on."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 

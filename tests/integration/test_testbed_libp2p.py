@@ -1,7 +1,5 @@
 """Real sites that speak libp2p alone, given one address: they find each other, run work for each other, and heal."""
 
-from __future__ import annotations
-
 import functools
 import sqlite3
 import time

@@ -1,7 +1,5 @@
 """A site that is not root copies the files of all users through its container engine."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """Volumes are copied between real sites and nodes, whoever is killed meanwhile."""
 
-from __future__ import annotations
-
 import json
 import random
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A site of release 0.6 pools with today's in both roles."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What an image or a file declares as a volume is one: on the real engine, with the worker's turns taken by hand."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterator
 from typing import Any

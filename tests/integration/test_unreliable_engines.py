@@ -1,7 +1,5 @@
 """A day's work on two sites whose engines lose and delay answers."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Virtual machines on the real engine: their console, ports, disk, power button, and images that they refuse."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import threading

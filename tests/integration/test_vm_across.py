@@ -1,7 +1,5 @@
 """Virtual machines on a joined site: the disk travels there, and the console comes back."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Virtual machines without Docker: a guest in a sandbox boots, runs commands and powers off."""
 
-from __future__ import annotations
-
 import socket
 from dataclasses import replace
 from pathlib import Path

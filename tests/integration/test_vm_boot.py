@@ -1,7 +1,5 @@
 """The ways in which a guest boots under real QEMU, and what a node says about a disk that it cannot boot."""
 
-from __future__ import annotations
-
 import subprocess
 from dataclasses import replace
 from typing import Any

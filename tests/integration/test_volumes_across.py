@@ -1,7 +1,5 @@
 """Volumes on another real site: each person has their own, finds them again, and sees and deletes them from home."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

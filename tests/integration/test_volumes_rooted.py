@@ -1,7 +1,5 @@
 """What containers have closed to the site's own user is measured and deleted all the same."""
 
-from __future__ import annotations
-
 import os
 import uuid
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Two sites of release 0.2.0 are upgraded, and the volumes that they have for each other stay reachable."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Two sites of an earlier release that work for each other are upgraded in turn, and no container notices."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`worker end --force` with real containers, on a worker node that has a network and a Docker Engine of its own."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """One site, three machines: the host and two further nodes, over a real PostgreSQL and Redis with passwords."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator

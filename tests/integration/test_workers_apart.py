@@ -3,8 +3,6 @@
 Everything is real: each machine has a network, a Docker Engine and a home of its own, and joined by its invitation.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

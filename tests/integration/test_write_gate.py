@@ -78,7 +78,7 @@ def value(connection: DatabaseWrapper) -> int:
         return int(cursor.fetchone()[0])
 
 
-def process(home: Path, *arguments: str) -> "subprocess.Popen[str]":
+def process(home: Path, *arguments: str) -> subprocess.Popen[str]:
     environment = os.environ | {"DMS_HOME": str(home), "DJANGO_SETTINGS_MODULE": "dmsweb.settings"}
     environment.pop("DATABASE_URL", None)
     return subprocess.Popen(

@@ -1,7 +1,5 @@
 """A node that runs the smallest guest on the real engine."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path

@@ -4,8 +4,6 @@ count N       N transactions, each reads a counter and writes it back plus one
 hold          takes the write lock, prints `held`, waits for a line on stdin, commits
 """
 
-from __future__ import annotations
-
 import sys
 
 import django

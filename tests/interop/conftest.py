@@ -1,7 +1,5 @@
 """Our own Go program, built once a session with Debian's Go and its standard library."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Iterable

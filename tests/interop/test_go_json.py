@@ -1,7 +1,5 @@
 """10,000 random handles, envelopes and tokens serialise byte for byte as Go's encoding/json does."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """js-libp2p from npm, in a process of its own, against a real site: identify, ping, our hello, and a score."""
 
-from __future__ import annotations
-
 import base64
 import functools
 import json

@@ -1,7 +1,5 @@
 """`./dms test`: install the Python packages of the tests, and run pytest."""
 
-from __future__ import annotations
-
 import os
 import sys
 

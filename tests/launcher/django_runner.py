@@ -1,7 +1,5 @@
 """Django's test runner for `manage.py test`. It runs pytest, whose tests have homes of their own."""
 
-from __future__ import annotations
-
 from argparse import ArgumentParser
 from collections.abc import Sequence
 from importlib.util import find_spec

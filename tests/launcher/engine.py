@@ -1,7 +1,5 @@
 """A Docker Engine for the tests: the running one, or one that is started for them."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Installs what tests need. Only the scripts in `.ci` install system packages."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Reads `tests/parts.toml`, which sorts the test modules into the parts of `.ci/release`."""
 
-from __future__ import annotations
-
 import tomllib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Runs pytest once, with the database and the container engine that were asked for."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Reads and writes `tests/times.csv`: the seconds of each module in `quick`, in `ci` and in the release's parts."""
 
-from __future__ import annotations
-
 import csv
 from collections.abc import Mapping
 

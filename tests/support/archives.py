@@ -1,7 +1,5 @@
 """Tar archives as a hostile workload would write them."""
 
-from __future__ import annotations
-
 import io
 import re
 import tarfile

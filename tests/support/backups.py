@@ -1,7 +1,5 @@
 """Repositories for tests: in a folder, and on real S3 and SFTP servers on the loopback."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

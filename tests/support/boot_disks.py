@@ -1,7 +1,5 @@
 """The ways in which a guest of `guest.make` can boot: GRUB for a BIOS or for UEFI, and an uncompressed kernel."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

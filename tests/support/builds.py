@@ -1,7 +1,5 @@
 """Slow builds that the processes of a run share. The first process builds, and the others wait for it."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Bundles of one file, for tests that need results or a dataset."""
 
-from __future__ import annotations
-
 from deployments.spec.ensemble.workload.files import FileSpec
 from workers.executors.docker.rules.container import pack_inline_files
 from workers.storage.files.bundle_builder import BundleBuilder

@@ -4,8 +4,6 @@ To make a node and three accounts takes a hundred queries and several signatures
 statement for each table.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -33,7 +31,7 @@ class _Beginning:
 _kept: dict[str, _Beginning] = {}
 
 
-def load_cached_rows(name: str, make: Callable[[PrivateKey], Made]) -> tuple[PrivateKey, Made]:
+def load_cached_rows[Made](name: str, make: Callable[[PrivateKey], Made]) -> tuple[PrivateKey, Made]:
     """Return a node's key and what `make` returns for it: rows, which are in the database then.
 
     What a process remembers of earlier rows is forgotten. `make` is called again where the database has such rows

@@ -1,7 +1,5 @@
 """A small catalogue of compose files, laid out as that of Coolify."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 

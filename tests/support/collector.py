@@ -1,7 +1,5 @@
 """A real HTTP server that takes OTLP log lines and traces, on a port of its own; it can stop and start again."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

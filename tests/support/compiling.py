@@ -5,8 +5,6 @@ this leaves out or cannot do, the processes still do: it only fills the caches o
 public call for it.
 """
 
-from __future__ import annotations
-
 import compileall
 import os
 import sys

@@ -1,7 +1,5 @@
 """Pool the sites in the homes of a test-bed as their owners would, and check how they are connected."""
 
-from __future__ import annotations
-
 from typing import Any, Literal
 
 from tests.support.services import wait_for

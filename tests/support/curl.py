@@ -1,7 +1,5 @@
 """curl as a client that offers to upgrade its connection, in each way in which it can send a body."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@ Django's way costs a second a test: it truncates each table, and then writes all
 Here these stay, and the other tables lose their rows in one transaction.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from django.db import connections, transaction

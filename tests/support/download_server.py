@@ -1,7 +1,5 @@
 """A server on loopback that offers the same files as a web server, a Hugging Face hub and an S3 bucket."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer

@@ -1,7 +1,5 @@
 """Downloads of results without a site."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Set
 from pathlib import Path

@@ -4,8 +4,6 @@
 only logs that refusal and goes on, so this module reads the logs.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from contextlib import suppress

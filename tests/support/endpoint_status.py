@@ -1,7 +1,5 @@
 """A stand-in for the worker that holds the iroh endpoint, for tests of what people see. It binds no socket."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 
 from capabilities.key.rules.did import encode_did_key

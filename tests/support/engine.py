@@ -1,7 +1,5 @@
 """The Docker Engine of the test machine, and images made without any registry."""
 
-from __future__ import annotations
-
 import io
 import os
 import tarfile

@@ -10,8 +10,6 @@
 Each machine has a local network (`lan`), whose router is its name server. It knows one name, INTERNET_NAME.
 """
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from collections.abc import Iterator

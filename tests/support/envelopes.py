@@ -1,7 +1,5 @@
 """A stranger's side of a site: signed envelopes made without the command line, posted as plain HTTP."""
 
-from __future__ import annotations
-
 import json
 import secrets
 import time

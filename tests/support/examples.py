@@ -1,7 +1,5 @@
 """How many examples property tests try, and how long random searches run. The launcher sets both variables."""
 
-from __future__ import annotations
-
 import os
 
 EFFORT_VARIABLE = "DMS_TEST_EFFORT"

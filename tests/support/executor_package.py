@@ -1,7 +1,5 @@
 """Installs executors as pip would: a module beside the metadata of its distribution."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager

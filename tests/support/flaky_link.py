@@ -1,7 +1,5 @@
 """A TCP relay on loopback that can fail as a laptop's connection does."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Iterator

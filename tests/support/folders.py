@@ -1,7 +1,5 @@
 """Folders with files in them, for tests of what travels."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 

@@ -8,8 +8,6 @@ Some verbs work on the site's database themselves. Before the first of them, the
 command then reads the settings of its own home.
 """
 
-from __future__ import annotations
-
 import atexit
 import ctypes
 import gc

@@ -1,7 +1,5 @@
 """A Git server on the loopback interface: `git http-backend`, as web servers run it."""
 
-from __future__ import annotations
-
 import base64
 import os
 import subprocess

@@ -3,8 +3,6 @@
 Who has a key of the guest's seed can log in as root through SSH.
 """
 
-from __future__ import annotations
-
 import gzip
 import lzma
 import shutil

@@ -9,8 +9,6 @@ To show a command's output, add an empty `text` block and record it. `-k PAGE` r
     RECORD_GUIDE=1 .venv/bin/pytest -n0 tests/e2e/test_guide.py -k commands
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """A registry on loopback with one image, whose pulls hang in a read until the test lets them go on."""
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import json

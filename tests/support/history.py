@@ -1,7 +1,5 @@
 """What containers did on several engines, from the engines' own events: to show that nothing ran twice."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Callable, Iterable, Iterator, Sequence

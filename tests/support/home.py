@@ -3,8 +3,6 @@
 Loaded with `-p tests.support.home` (pyproject.toml): pytest-django loads the settings before any conftest.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import shutil

@@ -3,8 +3,6 @@
 A job is watched at the lenders' container engines, so that no check relies on what the sites report.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import signal

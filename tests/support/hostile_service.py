@@ -1,7 +1,5 @@
 """A service that attacks whoever opens it, the site and another service. It serves `app`, and keeps what it hears."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A web server with one file, and the part of Hugging Face's hub that its client needs for a download."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -3,8 +3,6 @@
 In `changed_token` None leaves a member out.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import time

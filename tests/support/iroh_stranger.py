@@ -4,8 +4,6 @@ python -m tests.support.iroh_stranger ADDRESS get PATH...    # print the status 
 python -m tests.support.iroh_stranger ADDRESS crowd          # hold many connections until standard input ends
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import sys

@@ -1,7 +1,5 @@
 """Keeps the caches of jobs from passing between tests, which share a home."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager

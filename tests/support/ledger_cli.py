@@ -4,8 +4,6 @@ No hardware wallet is on a test machine. What the stand-in does is said by STAND
 and STAND_IN_SEED (another seed is another device).
 """
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import json

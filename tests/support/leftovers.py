@@ -1,7 +1,5 @@
 """Finds what a deployment may leave on a machine of a test-bed: containers, networks, rules, ports and keys."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Collection
 from contextlib import closing, suppress

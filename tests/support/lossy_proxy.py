@@ -1,7 +1,5 @@
 """An HTTP proxy that delivers every request, and loses every second response."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 They have the packages of this machine, their own PostgreSQL and Docker Engine, and a common network without a way out.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

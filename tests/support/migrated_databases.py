@@ -4,8 +4,6 @@ The first process that wants it makes it; the others wait for that one. It lies 
 code with other migrations makes another. What a test says about migrating or about a first start uses none of this.
 """
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import os

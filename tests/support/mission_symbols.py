@@ -1,7 +1,5 @@
 """Reads the symbols of the mission's own document: constants, variables, functions, types, fields and methods."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A database of addresses in MaxMind's DB format, as small as a test needs it: https://maxmind.github.io/MaxMind-DB/"""
 
-from __future__ import annotations
-
 import ipaddress
 import struct
 from collections.abc import Mapping

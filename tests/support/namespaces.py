@@ -1,7 +1,5 @@
 """Work inside a network namespace that a test has made: commands, the test's own thread, and mock servers."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import selectors

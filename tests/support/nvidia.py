@@ -1,7 +1,5 @@
 """An emulated NVIDIA driver with two cards: its facts, its device files and its libraries."""
 
-from __future__ import annotations
-
 import os
 import stat
 from pathlib import Path

@@ -1,7 +1,5 @@
 """An OpenID Connect provider that others made (oidc-provider-mock, on Authlib), in a process of its own."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A Docker Engine of a test's own, in a network namespace of its own: it may be killed and started again."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal
@@ -107,7 +105,7 @@ def _end_containerd(folder: Path) -> None:
     """End the engine's own containerd where a killed engine has left it."""
     try:
         os.kill(int((folder / "exec" / "containerd" / "containerd.pid").read_text()), signal.SIGTERM)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return
 
 

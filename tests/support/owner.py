@@ -1,7 +1,5 @@
 """What the owner of a node sets in the Django admin, done as a browser does it: login link, form, save."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Sequence

@@ -3,8 +3,6 @@
 python package_server.py index|hub FOLDER ADDRESS PORT
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 import sys

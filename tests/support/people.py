@@ -1,7 +1,5 @@
 """People of a site in a test-bed, who keep notes in volumes."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Resolves the placeholders of a text in one call."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A site as Django people run one: `manage.py`, uvicorn and Celery, each in a process of its own."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import signal

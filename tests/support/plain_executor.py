@@ -3,8 +3,6 @@
 The command gets its first public port in the variable PORT, and listens there on the loopback.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """Plans of a private network that pass the checks of their format, and make no sense."""
 
-from __future__ import annotations
-
 import base64
 import random
 from ipaddress import IPv4Address, IPv4Network

@@ -1,7 +1,5 @@
 """An image with the machine's own PostgreSQL, which declares its data as a volume like the public image."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from docker import DockerClient

@@ -1,7 +1,5 @@
 """Images with a program on this machine's own Python and tools, made without a registry of images."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Shows how far a run is, in a line now and then instead of thousands of dots, and each failure at once."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """A program on a pseudo terminal, as a person's shell would start it: type, read, resize, wait for its end."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import pty

@@ -1,7 +1,5 @@
 """A stand-in for the official Python image, and small packages on an index that only the test's network reaches."""
 
-from __future__ import annotations
-
 import re
 import zipfile
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Programs in which many workers fight over rows, each in a process and a home of its own."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

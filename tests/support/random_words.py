@@ -1,7 +1,5 @@
 """Lets a test search a page or a file for a short word or number without finding it by chance."""
 
-from __future__ import annotations
-
 import re
 
 RANDOM_WORD = re.compile(

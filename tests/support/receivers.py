@@ -1,7 +1,5 @@
 """Real servers on loopback that receive notices: one for webhooks, one for mail. Each can go down and come back."""
 
-from __future__ import annotations
-
 import json
 import socket
 import ssl

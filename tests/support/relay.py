@@ -1,7 +1,5 @@
 """A relay in front of the container engine that can fall silent, as an engine that hangs does."""
 
-from __future__ import annotations
-
 import socket
 import tempfile
 import threading

@@ -1,7 +1,5 @@
 """The earlier releases, by their commits. The shared data has a folder for each, with its source and its check."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.require import require

@@ -1,7 +1,5 @@
 """A node that only answers: what it would report of an instance, and what it would be told to do."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from django.utils import timezone

@@ -1,7 +1,5 @@
 """What a test needs of the machine: skipped with the reason, or failed under DMS_REQUIRE=all."""
 
-from __future__ import annotations
-
 import functools
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Versions of results, stored as a node stores them."""
 
-from __future__ import annotations
-
 import io
 import tarfile
 

@@ -1,7 +1,5 @@
 """Runs a job with results in a container, attempt after attempt."""
 
-from __future__ import annotations
-
 import io
 import json
 import tarfile

@@ -1,7 +1,5 @@
 """An emulated Debian 12 with version 2 control groups, in which an ordinary user runs a rootless Docker Engine."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import tempfile
@@ -114,5 +112,5 @@ def _answers(address: str) -> bool:
     try:
         with closing(docker.DockerClient(base_url=address, timeout=5)) as client:
             return bool(client.ping())
-    except (DockerException, RequestException):
+    except DockerException, RequestException:
         return False

@@ -1,7 +1,5 @@
 """Chooses by the run's seed which of several similar, slow cases a release runs. A soak runs them all."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
@@ -13,7 +11,7 @@ Case = TypeVar("Case")
 Test = TypeVar("Test", bound=Callable[..., Any])
 
 
-def choose_cases(cases: Sequence[Case], count: int) -> list[Case]:
+def choose_cases[Case](cases: Sequence[Case], count: int) -> list[Case]:
     """Return `count` evenly spaced cases, beginning at a position that the seed gives."""
     return [cases[(get_search_seed() + step * len(cases) // count) % len(cases)] for step in range(count)]
 

@@ -1,7 +1,5 @@
 """A deployment's private network over the bare engines of a `World`, with the test as its orchestrator."""
 
-from __future__ import annotations
-
 import base64
 import os
 import re

@@ -1,7 +1,5 @@
 """Rows of deployments and allocations, written without the engine, for tests of what shows or reads them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.db import transaction

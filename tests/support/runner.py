@@ -1,7 +1,5 @@
 """The real runner of a node, with its passes and all its actions in the thread of the test."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from deployments.lifecycle.allocation.rules.assignments import Assignment, DesiredAction

@@ -1,7 +1,5 @@
 """A plugin of pytest that spreads the tests over xdist's workers, slowest first."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

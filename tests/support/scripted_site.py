@@ -1,7 +1,5 @@
 """An HTTP server that answers like a site with one job. The test decides what happens to the job, and when."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections import defaultdict

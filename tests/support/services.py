@@ -1,7 +1,5 @@
 """Real services for tests, private to one test process: Redis on a unix socket, a PostgreSQL cluster."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import random
@@ -26,7 +24,7 @@ T = TypeVar("T")
 PATIENCE_S = 30.0
 
 
-def wait_for(
+def wait_for[T](
     condition: Callable[[], T], *, timeout_s: float = PATIENCE_S, what: str = "", every_s: float = 0.05
 ) -> T:
     """Return the first true answer of `condition`; AssertionError naming `what` after `timeout_s`.

@@ -3,8 +3,6 @@
 `VERSION` is in every answer. With `FAULT` it crashes at its start (`crash`), or never gets healthy (`ill`).
 """
 
-from __future__ import annotations
-
 import os
 import queue
 from collections.abc import Iterator

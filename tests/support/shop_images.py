@@ -1,7 +1,5 @@
 """The images of the application in `shop.py` and of its PostgreSQL, both from this machine's own files."""
 
-from __future__ import annotations
-
 import importlib.metadata
 from functools import cache
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A site as a person starts it: `./dms up --detach --port 0` in a home of its own."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The images of deploy/compose.yaml, built without a registry: its Dockerfile, and stand-ins for the public images."""
 
-from __future__ import annotations
-
 import io
 import re
 import ssl

@@ -1,7 +1,5 @@
 """Finds commands that a text spells differently from `--help`."""
 
-from __future__ import annotations
-
 import re
 
 from dmsweb.cli.help.table import spell_command

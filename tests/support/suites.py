@@ -4,8 +4,6 @@ A unit test is `quick` unless it is marked `slow`, which makes it `ci`, or `long
 `.ci/release` runs the rest, and the randomized tests once more, with more examples and another seed.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from pathlib import Path

@@ -3,8 +3,6 @@
 Django's own setting, `string_if_invalid`, applies to all templates or none, and misses loops and conditions.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

@@ -10,8 +10,6 @@ The fixture `testbed` has three sites with an engine each and serves a whole ses
 `made("--homes", "nat,symmetric")` gives sites with default settings that are not pooled, and have no way out.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

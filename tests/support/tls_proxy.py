@@ -1,7 +1,5 @@
 """A TLS-terminating reverse proxy, as nginx or Caddy would stand before a site: one request a connection."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

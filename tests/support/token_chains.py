@@ -1,7 +1,5 @@
 """Keys with names, and the chains between them, for the token tests."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

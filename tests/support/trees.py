@@ -1,7 +1,5 @@
 """Folders with everything that a volume may have, and what must be equal in their copies."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import random

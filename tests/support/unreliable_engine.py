@@ -1,7 +1,5 @@
 """A proxy before a Docker Engine that lets it act, and then delays or drops some of its answers."""
 
-from __future__ import annotations
-
 import random
 import re
 import socket

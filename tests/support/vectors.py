@@ -1,7 +1,5 @@
 """Read test vectors from the shared data."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """An image with nginx and a small service that tells its version, for tests and benches of updates."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING
 

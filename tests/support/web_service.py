@@ -3,8 +3,6 @@
 The module is also the application that runs there, so it imports nothing but the standard library at its top.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import json

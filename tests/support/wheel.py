@@ -1,7 +1,5 @@
 """The wheel of this checkout, and the versions of its lock files."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -4,8 +4,6 @@ Whenever an address comes or goes, as with every network of containers, Chromium
 from this machine. It hears of that by netlink, of which the kernel gives it none here.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

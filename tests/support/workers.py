@@ -1,7 +1,5 @@
 """A site of several machines on this one: a host, and further nodes in homes of their own, over TCP with passwords."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -1,7 +1,5 @@
 """The pages for people name files, headings and commands that exist, and sentences in the code name their subject."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Packages add executors, and our code knows an executor only by its abilities."""
 
-from __future__ import annotations
-
 import ast
 import json
 import re

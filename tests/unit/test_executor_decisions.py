@@ -1,7 +1,5 @@
 """The decisions that depend on an allocation's executor, for each built-in name and for an unknown one."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """What Django's commands make from the code is committed, and a public site passes Django's checks."""
 
-from __future__ import annotations
-
 import difflib
 import os
 import subprocess

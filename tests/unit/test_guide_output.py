@@ -1,7 +1,5 @@
 """The guide's test records what commands print, and notices when a page shows something else."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """What `./dms test` sets up, and how it calls pytest."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """docs/development/architecture.md names every topic, and behaviors lie where it says."""
 
-from __future__ import annotations
-
 import re
 from graphlib import TopologicalSorter
 

@@ -1,7 +1,5 @@
 """No class of the site uses the private names of a library's class. Ruff allows them all after `self.`."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import re

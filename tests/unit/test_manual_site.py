@@ -1,7 +1,5 @@
 """MkDocs makes a static site of the manual, with the order and the words that Help has."""
 
-from __future__ import annotations
-
 import html
 import json
 import re

@@ -3,8 +3,6 @@
 Columns: the symbol, where it is here (`module:name`, empty when it is not), a test that shows it, why it differs.
 """
 
-from __future__ import annotations
-
 import csv
 import importlib
 import os

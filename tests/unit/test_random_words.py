@@ -1,7 +1,5 @@
 """The helper that keeps a search for a short word from matching random text."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.random_words import strip_random_words

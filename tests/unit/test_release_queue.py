@@ -1,7 +1,5 @@
 """The queue of `.ci/release`, with real pytest processes in a small checkout."""
 
-from __future__ import annotations
-
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from threading import Event

@@ -1,7 +1,5 @@
 """Tests share code through tests/support, and never import it from each other."""
 
-from __future__ import annotations
-
 import re
 
 from tests.support.require import ROOT

@@ -1,7 +1,5 @@
 """Each test is in a suite, the quick suite stays within its budget, and `tests/parts.toml` names only what exists."""
 
-from __future__ import annotations
-
 import importlib
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Each behavior that changes something is a step of the walk (tests/e2e/walk), or is listed here with a reason."""
 
-from __future__ import annotations
-
 from node.actors.registry import REGISTRY
 from tests.e2e.walk import namesakes, pauses  # noqa: F401 - they add their steps to STEPS
 from tests.e2e.walk.steps import STEPS

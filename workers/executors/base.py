@@ -5,8 +5,6 @@ existing execution. Every execution carries the DID of its node as a label, and 
 this label.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Runs a command inside an execution without a person at it, and limits its time and its output."""
 
-from __future__ import annotations
-
 import threading
 import time
 from contextlib import suppress

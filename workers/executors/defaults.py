@@ -1,7 +1,5 @@
 """Common parts of executors: calls that follow from other calls, and the answers of executors without an engine."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence

@@ -4,8 +4,6 @@ It serves tests and measurements of everything around an execution. A node has i
 Executions are files below DMS_HOME, so that they outlive a worker as containers do.
 """
 
-from __future__ import annotations
-
 import json
 import threading
 import time
@@ -49,7 +47,7 @@ class NullExecutor(BaseExecutor):
     def _read(self, execution_id: str) -> dict[str, Any] | None:
         try:
             body: dict[str, Any] = json.loads(self._path(execution_id).read_text())
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
         return body
 

@@ -1,7 +1,5 @@
 """The work order for an attempt, and the request that an executor gets for it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path

@@ -3,8 +3,6 @@
 The sandbox's supervisor imports this file by its name, so it uses only the standard library.
 """
 
-from __future__ import annotations
-
 import os
 
 _TMPFS_FOLDERS = ("tmp", "dev", "dev/shm")

@@ -1,7 +1,5 @@
 """The executors of a node. Each process creates and imports them at their first use."""
 
-from __future__ import annotations
-
 import logging
 import os
 import threading

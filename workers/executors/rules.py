@@ -1,7 +1,5 @@
 """The command line and the environment of a terminal, and the places at which a command is looked for."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Iterable
 from pathlib import PurePosixPath

@@ -1,7 +1,5 @@
 """Stores which executors the node can use, and which external containers are on their engines."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Finds, signals and ends the processes of a kernel session, which are all processes that a terminal has started."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

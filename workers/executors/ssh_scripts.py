@@ -3,8 +3,6 @@
 They run in dash, bash and BusyBox, and need no other program in the image.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from deployments.access.exec.rules import SshCommand

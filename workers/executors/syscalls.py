@@ -5,8 +5,6 @@ conda-forge compiles against old kernel headers, so its `os` and `signal` lack c
 The sandbox's standalone programs import this file by its name, so it uses only the standard library.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 

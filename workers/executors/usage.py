@@ -5,8 +5,6 @@ to answer the same question. A process that may not read the files, or runs in a
 to ask the engine.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Mapping

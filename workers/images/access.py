@@ -5,8 +5,6 @@ serves the site's people only if it has a name that no site gave it: then the ma
 pulled it. Guests get such an image only if the owner offers it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import shutil
 from collections.abc import Collection

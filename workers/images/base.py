@@ -8,8 +8,6 @@ crashes on `wget -T`.
 The site's own helpers run in `dms.local/files:1`, which never has busybox, so they work alike on every machine.
 """
 
-from __future__ import annotations
-
 import platform
 import sys
 from collections.abc import Callable, Sequence
@@ -46,7 +44,7 @@ def ensure_base_image(client: APIClient, *, timeout_s: float, reference: str = R
     return import_layer_as_image(client, reference, _build_layer(reference), timeout_s=timeout_s)
 
 
-def run_with_helper_image(client: APIClient, lock: Path, work: Callable[[], Result]) -> Result:
+def run_with_helper_image[Result](client: APIClient, lock: Path, work: Callable[[], Result]) -> Result:
     """Do something that creates a container of WITH_PYTHON, and build that image if it is missing."""
     with suppress(ImageNotFound):
         return work()

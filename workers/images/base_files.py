@@ -1,7 +1,5 @@
 """Gathers the files of the base image from the machine. The same machine always yields the same bytes."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import os

@@ -1,7 +1,5 @@
 """Checks before a container is created: its image is present, its owner may use it, and it runs on this machine."""
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Callable, Collection

@@ -4,8 +4,6 @@ The SDK waits for the head of an answer and cannot be interrupted. This module a
 closes it when nobody wants the answer any more. The engine then ends a download, too.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import time
@@ -137,5 +135,5 @@ def _parse_error_message(body: bytes) -> str:
     """Return the words of an error. A proxy in front of the engine answers with plain text or with a page."""
     try:
         return str(json.loads(body)["message"])
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return " ".join(body.decode(errors="replace").split())[:200]

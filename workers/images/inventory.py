@@ -1,7 +1,5 @@
 """The images on the engine: what they share, what uses them, and which of them this site may delete."""
 
-from __future__ import annotations
-
 import json
 import threading
 import time
@@ -161,7 +159,7 @@ class ImageInventory:
             document = client.inspect_image(image_id)  # type: ignore[no-untyped-call]
             history = client.history(image_id)  # type: ignore[no-untyped-call]
             parsed_layers = parse_image_layers((document.get("RootFS") or {}).get("Layers") or (), history)
-        except (DockerException, requests.RequestException, ValueError):
+        except DockerException, requests.RequestException, ValueError:
             parsed_layers = ()
         if parsed_layers and self._engine.traits.containerd_store:
             return scale_layer_sizes(parsed_layers, size)

@@ -4,8 +4,6 @@ A login may be unreadable, because its credential helper is not installed, fails
 continues without a login, because the image may be public. If the registry refuses, the error names the `fault`.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Mapping
@@ -123,7 +121,7 @@ def _run_credential_helper(helper: str, server: str) -> RegistryAuth:
     try:
         response = json.loads(process.stdout)
         name, secret = str(response["Username"]), str(response["Secret"])
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return RegistryAuth(
             fault=f"{program} gave an invalid answer"
         )  # the answer itself may hold the secret

@@ -1,7 +1,5 @@
 """Records the images on this node's engine. Deletes those that nothing has used for long, or whose room is needed."""
 
-from __future__ import annotations
-
 import functools
 import logging
 import threading
@@ -281,7 +279,7 @@ def pull_requested_image(node: Node, inventory: ImageInventory, row: Image) -> N
         finish_image_pull(row, "" if error.cause is Cause.STOPPED else error.detail)
 
 
-def run_reclaiming_disk(node: Node, work: Callable[[], Result]) -> Result:
+def run_reclaiming_disk[Result](node: Node, work: Callable[[], Result]) -> Result:
     """Do work that may pull an image. While the disk is too full, delete unused caches, then images, and try again.
 
     If nothing is left to delete, the ExecutorError says what holds the disk. New images are listed and count at once.
@@ -294,7 +292,7 @@ def run_reclaiming_disk(node: Node, work: Callable[[], Result]) -> Result:
                 _record(node, inventory)
 
 
-def _retry_on_full_disk(node: Node, work: Callable[[], Result]) -> Result:
+def _retry_on_full_disk[Result](node: Node, work: Callable[[], Result]) -> Result:
     steps = list(RECLAIM_STEPS_BYTES)
     for _ in range(RECLAIM_TRIES):
         try:

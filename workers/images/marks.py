@@ -4,8 +4,6 @@ The records of a home cannot do that alone: another site on the engine and a res
 engine has an image before its record is written. An image cannot get a label, so a mark is an empty volume with labels.
 """
 
-from __future__ import annotations
-
 import time
 import uuid
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Says whether an image runs on the engine's machine: on its processor, or in an emulator. Chooses its platform."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """Builds an image for the site's own work from some programs of this machine, so that it needs no registry."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Pulls an image, with progress and cancellation, or builds the reserved image."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from pathlib import Path

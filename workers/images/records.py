@@ -4,8 +4,6 @@ The record of an image lies beside the files that say who may use it (`access.Im
 the image's last use.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterable
@@ -140,5 +138,5 @@ def find_pull_record(folder: Path) -> PullRecord | None:
             pulls=tuple((float(began), float(ended)) for began, ended in document["pulls"]),
             used_at=datetime.fromtimestamp(changed, UTC),
         )
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return None

@@ -1,7 +1,5 @@
 """Turns the events of a pull into one percentage, and its failure into a named cause."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Gives a request its image: one from a registry, one that the node builds for the owner, or the product's own."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path

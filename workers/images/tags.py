@@ -1,7 +1,5 @@
 """Asks registries what their tags name. The engine does that, because it knows their certificates and mirrors."""
 
-from __future__ import annotations
-
 from capabilities.rules.refusal import Refusal
 from deployments.spec.ensemble.workload.model import Workload
 from workers.executors.base import ExecutorError

@@ -1,7 +1,5 @@
 """Downloads the disk images that people have named, so that the first virtual machine need not wait for them."""
 
-from __future__ import annotations
-
 import time
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The port of the endpoint, and which of its IP addresses other sites are told."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import replace
 from ipaddress import ip_address

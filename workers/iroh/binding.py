@@ -1,7 +1,5 @@
 """The only module that imports iroh. Its classes wrap the library's, and raise ConnectionError for its errors."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import socket

@@ -4,8 +4,6 @@ Of the workers of a home, the one with the lock holds it, and the others wait fo
 the worker only listens on the control socket.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

@@ -1,7 +1,5 @@
 """The connections of the endpoint: it dials the known sites, accepts anybody, and limits unknown keys."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -1,7 +1,5 @@
 """How the site's processes use its endpoint, over a socket in the home. The messages are those of the libp2p host."""
 
-from __future__ import annotations
-
 import re
 import socket
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Keeps the endpoints of tests away from real networks: an endpoint contacts the router as soon as it is bound."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

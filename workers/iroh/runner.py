@@ -1,7 +1,5 @@
 """Runs the endpoint while the owner consents. It restarts the endpoint after a failure or a change of its settings."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

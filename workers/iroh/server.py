@@ -1,7 +1,5 @@
 """Serves the requests of the site's own processes to the endpoint. `control.py` is the client."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

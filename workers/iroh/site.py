@@ -1,7 +1,5 @@
 """The endpoint's access to the site's database and keys. The event loop calls these functions in a thread."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from cryptography.hazmat.primitives.hashes import SHA256

@@ -1,7 +1,5 @@
 """Copies bytes between the streams of other sites and the sockets of this site's processes."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -8,8 +8,6 @@ label `dms.deployment` is `spare-..`, and a file says which deployment has it. E
 the deployment's id as that label. Those serve only their deployment.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import uuid
@@ -79,7 +77,7 @@ class AssignmentsFile:
     def _load(self) -> NetworkAssignments | None:
         try:
             stored = json.loads(self._path.read_text())
-        except (FileNotFoundError, ValueError):
+        except FileNotFoundError, ValueError:
             return None
         return NetworkAssignments(stored.get("unused", []), stored["taken"])
 

@@ -3,8 +3,6 @@
 Whoever changes the row or the names on this node calls `follow`. The sweep mends routers, and reads their links.
 """
 
-from __future__ import annotations
-
 import logging
 import socket
 import time

@@ -4,8 +4,6 @@ The process can be ended when a service hangs. Its log, which quotes addresses, 
 keep Apprise's plugins in its memory.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -1,7 +1,5 @@
 """A program that sends one message through Apprise. It reads JSON from its input, and answers with its exit code."""
 
-from __future__ import annotations
-
 import json
 import signal
 import sys

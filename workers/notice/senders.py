@@ -1,7 +1,5 @@
 """Chooses the sender for a channel, and sends mail."""
 
-from __future__ import annotations
-
 import smtplib
 from email.utils import parseaddr
 
@@ -43,7 +41,7 @@ def send_mail(target: DeliveryTarget, letter: OutboundNotice) -> DeliveryOutcome
         return DeliveryOutcome(
             False, detail, final=isinstance(error, smtplib.SMTPDataError) and error.smtp_code >= PERMANENT
         )
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return DeliveryOutcome(
             False, "the mail server cannot be used; an administrator can test it in Settings"
         )

@@ -1,7 +1,5 @@
 """Tasks that send notices, on the queue `network`."""
 
-from __future__ import annotations
-
 from celery import shared_task
 from django.utils import timezone
 

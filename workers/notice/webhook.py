@@ -1,7 +1,5 @@
 """Sends a webhook to a public address. It follows no redirection, and reads nothing but the head of the answer."""
 
-from __future__ import annotations
-
 import base64
 import socket
 import ssl

@@ -4,8 +4,6 @@ The library takes much memory, so the host starts only when the site needs it. O
 the lock runs it, and the others wait for that lock.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import threading

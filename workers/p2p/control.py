@@ -4,8 +4,6 @@ A question is two frames: a JSON object (`ask` and its arguments) and bytes. The
 holds the result or a failure (`unreachable`, `refused` or `problem`), from which the caller's side makes the exception.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import threading

@@ -6,8 +6,6 @@
 4. When the worker stops, end the loop and release the row.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import random

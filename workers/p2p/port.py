@@ -1,7 +1,5 @@
 """Chooses the port of the libp2p host. It needs no Django, so a host can run without a site."""
 
-from __future__ import annotations
-
 import socket
 from ipaddress import ip_address
 from pathlib import Path
@@ -11,7 +9,7 @@ def choose_p2p_port(file: Path, bind: str, usual: int) -> int:
     """Return a port that is free for TCP and UDP: the last one (stored in `file`), the `usual` one, or any."""
     try:
         last_port = int(file.read_text())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         last_port = 0
     for port in (last_port or usual, usual, 0):
         free_port = _try_bind(bind, port)

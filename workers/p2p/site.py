@@ -1,7 +1,5 @@
 """The site's side of the libp2p loop: handles envelopes, and says to which peers the host should connect."""
 
-from __future__ import annotations
-
 import functools
 import logging
 import threading
@@ -58,7 +56,7 @@ R = TypeVar("R")
 INTERNAL = Refusal("internal_error", "the message could not be handled; the site's log says more", status=500)
 
 
-def close_connections_after(work: Callable[P, R]) -> Callable[P, R]:
+def close_connections_after[**P, R](work: Callable[P, R]) -> Callable[P, R]:
     """Close the thread's old connections to the database after `work`, as Django does after a request."""
 
     @functools.wraps(work)

@@ -3,8 +3,6 @@
 The name of a built-in figure says that it is built-in, because it can only be compared with other built-in figures.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Reads how long the certificates of this site are valid: its own one, and that of the proxy at its address."""
 
-from __future__ import annotations
-
 import logging
 import ssl
 from pathlib import Path

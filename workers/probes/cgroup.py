@@ -1,7 +1,5 @@
 """Reads the limits that control groups set for this process, for a node that runs in a container itself."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 ROOT = Path("/sys/fs/cgroup")

@@ -1,7 +1,5 @@
 """Reads the properties of the CPU: model, vendor, architecture, cache, clock, and the cores this process may use."""
 
-from __future__ import annotations
-
 import os
 import platform
 from pathlib import Path
@@ -53,7 +51,7 @@ def _read_cpuinfo(path: Path) -> dict[str, str]:
 def _read_clock_hz(info: dict[str, str]) -> int:
     try:
         frequency = psutil.cpu_freq()
-    except (OSError, NotImplementedError, RuntimeError):  # psutil on machines without cpufreq
+    except OSError, NotImplementedError, RuntimeError:  # psutil on machines without cpufreq
         frequency = None
     if frequency is not None and (frequency.max or frequency.current):
         return round((frequency.max or frequency.current) * 1_000_000)

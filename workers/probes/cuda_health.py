@@ -1,7 +1,5 @@
 """Checks that CUDA works. It can be dead after a suspend, while NVML still reports a healthy card."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -4,8 +4,6 @@ The product includes no database, because the free ones require an attribution o
 weeks.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any
@@ -70,7 +68,7 @@ def _parse_coordinates(record: dict[str, Any]) -> list[float]:
         return [
             round(degrees, 1) for degrees in parse_coordinates((location["latitude"], location["longitude"]))
         ]
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         return []
 
 

@@ -1,7 +1,5 @@
 """Finds the machine's GPUs: those of NVIDIA through its management library, those of AMD and Intel through sysfs."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 It is a separate program for the same reasons as `gpu_copies`. The driver itself compiles the kernel.
 """
 
-from __future__ import annotations
-
 import ctypes
 import sys
 

@@ -5,8 +5,6 @@ hundreds of MiB of the GPU, must not stay in a worker. It uses only the standard
 which every machine with such a GPU has, unlike CUDA's tools. It measures the first GPU in CUDA_VISIBLE_DEVICES.
 """
 
-from __future__ import annotations
-
 import ctypes
 import json
 import sys

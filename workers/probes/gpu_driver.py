@@ -1,7 +1,5 @@
 """A time limit for calls to NVIDIA's driver, which can hang for good, for example after a suspend."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -19,7 +17,7 @@ class DriverError(Exception):
     """The driver is installed, but does not work."""
 
 
-def call_driver(query: Callable[[], Result]) -> Result:
+def call_driver[Result](query: Callable[[], Result]) -> Result:
     """Return the result of `query`. Raise DriverError if it takes too long, or while an earlier one still hangs."""
     if any(thread.is_alive() for thread in _overdue_calls.copy()):  # a forked process has none of them
         raise DriverError(DRIVER_HANGS)

@@ -3,8 +3,6 @@
 Most machines have no NVIDIA driver, so its absence is not an error. Each call looks for the library again.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Reads the GPUs of AMD and Intel from sysfs."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from node.machine.rules.gpus import AMD, INTEL, Gpu, GpuTraits

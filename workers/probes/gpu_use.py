@@ -4,8 +4,6 @@ Where the driver has no figures for single processes, the load is that of the wh
 allocation is None.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from importlib import import_module

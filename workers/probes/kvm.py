@@ -6,8 +6,6 @@ program has 300,000 instructions, for which a processor needs less than a millis
 The numbers are those of the kernel's interface: https://docs.kernel.org/virt/kvm/api.html
 """
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import mmap
@@ -45,7 +43,7 @@ def find_kvm_group(device: Path = DEVICE) -> int | None:
         process = subprocess.run(
             [sys.executable, "-I", __file__, str(device)], timeout=TIMEOUT_S, check=False
         )
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return None
     return None if process.returncode else device_stat.st_gid
 

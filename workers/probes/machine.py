@@ -1,7 +1,5 @@
 """Measures the hardware of the machine and its use, within the limits of this process's control groups."""
 
-from __future__ import annotations
-
 import platform
 import socket
 import threading

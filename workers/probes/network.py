@@ -1,7 +1,5 @@
 """Finds the address under which others reach the machine, and says whether one of its ports is in use."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket
@@ -41,7 +39,7 @@ def resolve_host_address(host: str) -> str:
     """Return the first IP address of a host's name, or the name if it has none."""
     try:
         return str(socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)[0][4][0])
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return host
 
 

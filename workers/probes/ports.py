@@ -1,7 +1,5 @@
 """Says which ports of this machine the site needs itself, and what has a port that is in use."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -1,7 +1,5 @@
 """The machine's power supply, and the command that keeps it from suspending."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

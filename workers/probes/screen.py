@@ -1,7 +1,5 @@
 """Finds out whether somebody may sit at this machine."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from node.machine.rules.gpus import get_gpu_root

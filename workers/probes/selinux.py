@@ -1,7 +1,5 @@
 """Reads from the kernel whether SELinux lets containers open the machine's NVIDIA devices."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from node.machine.rules.gpus import get_gpu_root

@@ -1,7 +1,5 @@
 """Recognises the GPUs of Windows, which WSL2 passes through to Linux."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

@@ -8,8 +8,6 @@ Some sites accept this one because of a third site. Nobody knows which, so they 
 site bids, also in waves.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable, Collection, Sequence

@@ -4,8 +4,6 @@ Each request continues where the last answer ended. So a provider can restart it
 that follows the log waits while the provider does not answer.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Carries the reports on jobs to their orchestrators. An answer renews the job's lease."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime

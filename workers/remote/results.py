@@ -1,7 +1,5 @@
 """Brings the results of ended allocations home, from other nodes of the site and from other sites."""
 
-from __future__ import annotations
-
 import base64
 import itertools
 import logging

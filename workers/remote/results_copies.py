@@ -4,8 +4,6 @@ A round requests a snapshot, waits for it, fetches the chunks that this site lac
 several runs of its task. Between them its state is in the cache; if that is lost, a new round reuses the chunks.
 """
 
-from __future__ import annotations
-
 import logging
 import secrets
 import time

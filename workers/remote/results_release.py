@@ -1,7 +1,5 @@
 """Tells the node or site that ran a job that its results are safe here, so that it frees its disk."""
 
-from __future__ import annotations
-
 import logging
 from datetime import datetime, timedelta
 from typing import Final

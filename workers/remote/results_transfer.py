@@ -1,7 +1,5 @@
 """Fetches one version of a job's results from its node or site. Only the chunks that this node lacks travel."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final

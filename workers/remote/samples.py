@@ -1,7 +1,5 @@
 """Usage samples of allocations on other sites: this site asks all of them at once for the newest ones."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator, Mapping
 from datetime import datetime, timedelta

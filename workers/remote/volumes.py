@@ -1,7 +1,5 @@
 """Asks other sites about the volumes that this site's people have there, and has them delete or receive some."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from django.utils import timezone

@@ -1,7 +1,5 @@
 """Passes changed deployments to the engine in batches."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set

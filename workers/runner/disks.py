@@ -1,7 +1,5 @@
 """Kills allocations that exceed their disk limit."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 from functools import partial

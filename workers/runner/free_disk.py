@@ -1,7 +1,5 @@
 """Watches the jobs that use free disk, and the size of all results. Warns near a limit, and ends jobs beyond one."""
 
-from __future__ import annotations
-
 import logging
 import re
 import threading
@@ -178,7 +176,7 @@ def measure_results(allocation: Allocation) -> int | None:
         _, output = get_allocation_executor(allocation).run_inside(
             allocation.execution_id, argv, timeout_s=NUMBERS.results_measure_s, max_bytes=DU_OUTPUT_MAX_BYTES
         )
-    except (ExecutorError, CommandTimeoutError):
+    except ExecutorError, CommandTimeoutError:
         return None
     # A path that does not exist yet gives an error, which may come before or after the total.
     total = _DU_TOTAL.search(output)

@@ -3,8 +3,6 @@
 The ended execution still has both. Whatever follows the end, such as a retry or a move, therefore loses nothing.
 """
 
-from __future__ import annotations
-
 import time
 from datetime import timedelta
 from typing import Final

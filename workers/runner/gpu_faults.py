@@ -5,8 +5,6 @@ reports it, if the node's test container fails with the GPU and succeeds without
 fails in the driver.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Runs an allocation's `pre_stop` hooks. The allocation is stopped even if they fail."""
 
-from __future__ import annotations
-
 from django.utils import timezone
 
 from deployments.models import Allocation

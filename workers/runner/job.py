@@ -1,7 +1,5 @@
 """State shared between a running action and the runner."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Generator
 from dataclasses import dataclass, field, replace
@@ -14,7 +12,7 @@ from deployments.rules.progress import NO_PROGRESS, Progress, ProgressKind
 from node.workers.stopping import raise_if_stopping
 
 # An action is a generator. It yields a report and is resumed with a receipt once the report is stored.
-ActionSteps = Generator[InstanceReport, ReportReceipt, None]
+ActionSteps = Generator[InstanceReport, ReportReceipt]
 PROGRESS_EVERY_S: Final = 0.5
 # A retry runs through the steps that it has done before within this time. That is no progress.
 REPEATED_STEPS_S: Final = 3.0

@@ -1,7 +1,5 @@
 """Measures containers and sandboxes that are kept after they exit, so that the ledger counts their disk use."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import datetime
 

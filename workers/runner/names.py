@@ -4,8 +4,6 @@
 calls it too, to recover from a killed worker or a restarted engine.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Collection, Iterator

@@ -1,7 +1,5 @@
 """Gives a GPU back to the owner of an interruptible machine when their own programs use it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import datetime
 

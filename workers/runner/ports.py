@@ -1,7 +1,5 @@
 """Applies the allowance for the public ports of guests at each start. It may have changed since the placement."""
 
-from __future__ import annotations
-
 from deployments.models import Allocation
 from deployments.placement.services.commit import assign_local_ports
 from deployments.rules.ports import has_closed_port

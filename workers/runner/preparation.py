@@ -1,7 +1,5 @@
 """Does the steps of a start that can fail in advance, while the instance being replaced still runs."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from deployments.lifecycle.allocation.rules.assignments import PreparedReport

@@ -1,7 +1,5 @@
 """Finds the newest progress bar in the output of this node's tasks."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 from typing import Final

@@ -1,7 +1,5 @@
 """Decides how an instance of this site uses the proxies of its machine."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Final

@@ -1,7 +1,5 @@
 """Detects which instances on this node are ready, assigns their DNS names, and marks them as up."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 from django.utils import timezone

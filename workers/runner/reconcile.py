@@ -3,8 +3,6 @@
 An instance has at most one action at a time, so no two threads ever race for it.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence, Set
 from dataclasses import dataclass, field

@@ -6,8 +6,6 @@
 * Starts, stops and steps of deployments whose wake-up was lost are done now.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress

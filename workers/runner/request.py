@@ -1,7 +1,5 @@
 """Turns the row of an allocation into the request with which an executor starts its attempt."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from pathlib import Path

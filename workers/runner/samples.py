@@ -3,8 +3,6 @@
 Each executor's samples are stored before the next one is queried, so they are not lost if a later executor hangs.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Keeps the machine from suspending while work runs, if its owner has agreed to that."""
 
-from __future__ import annotations
-
 import logging
 import subprocess
 import threading

@@ -1,7 +1,5 @@
 """The actions that prepare and start an instance. A second start of an attempt adopts its execution."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable, Generator
@@ -197,7 +195,7 @@ def _start_execution(allocation: Allocation, request: ExecutionRequest) -> Execu
         return get_allocation_executor(allocation).start(request)
 
 
-def _run_handling_errors(
+def _run_handling_errors[Result](
     job: InstanceWork, work: Callable[[InstanceWork], Result]
 ) -> Generator[InstanceReport, ReportReceipt, Result | None]:
     """Return `work(job)`. After an error, postpone or end the attempt and return None."""

@@ -1,7 +1,5 @@
 """The actions that stop an instance, and that collect one which has ended by itself."""
 
-from __future__ import annotations
-
 import logging
 import time
 from dataclasses import replace

@@ -4,8 +4,6 @@ Actions run concurrently in threads, and a pass never waits for one. Only the wo
 this loop, so instances need no locks of their own.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta

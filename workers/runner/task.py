@@ -1,7 +1,5 @@
 """Runs an action in a thread until it yields a report, and resumes it once the runner has stored the report."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping
 from contextvars import Context

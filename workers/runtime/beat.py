@@ -4,8 +4,6 @@ django-celery-beat is not used. With this schedule its scheduler made 28 queries
 time of Celery's own, every process took 7 MB more, and its admin lets people run any task.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import logging

@@ -1,7 +1,5 @@
 """When this machine started, resumed and shut down, and whether its user logs out."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import time
@@ -36,7 +34,7 @@ def detect_last_resume(marker: Path) -> datetime | None:
         return None
     try:
         known_s = float(marker.read_text())
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         known_s = 0.0
     if abs(suspended_s - known_s) >= MIN_SUSPEND_S:
         marker.parent.mkdir(parents=True, exist_ok=True)
@@ -87,5 +85,5 @@ def _read_output(*command: str) -> str:
         return subprocess.run(
             command, capture_output=True, text=True, timeout=NUMBERS.docker_probe_timeout_s, check=False
         ).stdout
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return ""

@@ -1,7 +1,5 @@
 """Bootsteps of a Celery worker: it does the work of its home's node, and runs or watches its beat."""
 
-from __future__ import annotations
-
 import logging
 import os
 import signal

@@ -1,7 +1,5 @@
 """Removes all workloads of this machine's node, after its service was stopped: `python -m workers.runtime.clearing`."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -13,8 +13,6 @@ while the site is unreachable therefore knows it, too. If all processes of the n
 executions: see docs/trust/limits.md.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import math
@@ -102,7 +100,7 @@ class Fence:
         """Read the lease of the previous worker process, unless the machine has restarted since."""
         try:
             document = json.loads(self._file().read_text())
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return
         if document.get("boot") == _read_boot_id():
             # Release 0.3 stored the time of the heartbeat.

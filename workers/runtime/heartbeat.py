@@ -5,8 +5,6 @@ no row wants before its first heartbeat. It does so again when the heartbeat sho
 the site may have redeployed more in between.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import signal

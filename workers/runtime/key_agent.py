@@ -4,8 +4,6 @@ Only the same user and root may ask, and they could read the keystore and its pa
 long, too slow or invalid gets an empty answer. Each request has its own connection and does not delay others.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -5,8 +5,6 @@ sends the reports that renew the leases, and ends the jobs whose lease is over. 
 of such a job when the time to stop is over, because the orchestrator then starts it elsewhere.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Collection
 from datetime import datetime, timedelta

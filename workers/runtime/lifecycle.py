@@ -1,7 +1,5 @@
 """Start and stop of the worker that holds a node: it adopts the executions, watches them, and leaves them running."""
 
-from __future__ import annotations
-
 import logging
 from functools import partial
 

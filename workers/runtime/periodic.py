@@ -3,8 +3,6 @@
 A worker that connects to the broker sends each of its periodic tasks once. It notes the runs in the rows.
 """
 
-from __future__ import annotations
-
 import functools
 import threading
 import time

@@ -4,8 +4,6 @@ So a silent registry or site never delays a stop or a sweep. A task that finds n
 still says what is due. The worker sends the task again when there is room. If the worker ends first, the sweep does.
 """
 
-from __future__ import annotations
-
 import contextvars
 import functools
 import threading

@@ -1,7 +1,5 @@
 """The queues that a worker consumes: those of the site, and that of its home's node."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection
 from uuid import UUID

@@ -4,8 +4,6 @@ Celery would send all of them and hide only those whose name sounds secret. Addr
 too, and Flower shows the answer to its visitors.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from celery.utils.serialization import jsonify, strtobool

@@ -1,7 +1,5 @@
 """Beat's schedule: how often each periodic task runs, and on which queue. Every task is safe to run twice."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import Enum, auto
 from typing import Final, TypedDict

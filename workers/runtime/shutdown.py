@@ -3,8 +3,6 @@
 The tasks get the signal of `node.workers.stopping` and leave. If one does not come back, the process ends without it.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import logging
 import os

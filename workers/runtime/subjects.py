@@ -4,8 +4,6 @@ Beat asks at each look, so nobody has to tell it of a new row. A condition may b
 never narrower.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 The lock is a `flock` in the home. The kernel frees it when its process ends, so a killed worker blocks nothing.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import time
@@ -26,7 +24,7 @@ def is_sent_by_beat() -> bool:
     return bool(current_task and (current_task.request.headers or {}).get("celery_beat_task"))
 
 
-def run_exclusively(work: Callable[P, None]) -> Callable[P, None]:
+def run_exclusively[**P](work: Callable[P, None]) -> Callable[P, None]:
     """Return at once while another run has not ended, so that a slow engine does not occupy every thread.
 
     If a wake-up was turned away, the other run is repeated: it may have read the rows before they changed. What beat

@@ -3,8 +3,6 @@
 `docs/development/runtime.md` lists them. Everything else is a task.
 """
 
-from __future__ import annotations
-
 import contextvars
 import logging
 import threading

@@ -1,7 +1,5 @@
 """Handlers of Celery's signals for request ids, counts, logging and database connections."""
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -4,8 +4,6 @@ Each direction is a list. Each side has a key that expires unless its process re
 process that has died. Nothing permanent depends on a channel: when one breaks, its stream ends and says so.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import threading

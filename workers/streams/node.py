@@ -4,8 +4,6 @@ The first message of a stream is `{"opened": ...}` or `{"error": problem}`. A st
 bytes and `{"notice": text}`, and ends with `{"done": true}` or an error.
 """
 
-from __future__ import annotations
-
 import json
 import secrets
 from collections.abc import Callable, Generator

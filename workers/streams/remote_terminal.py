@@ -4,8 +4,6 @@ Both speak the terminal protocol (docs/development/protocols.md): a node over a 
 The ticket for that is the answer to a signed message, and is valid once and for half a minute.
 """
 
-from __future__ import annotations
-
 import json
 import threading
 import time

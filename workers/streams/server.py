@@ -1,7 +1,5 @@
 """Serves the streams that other nodes of the site ask of this one. `workers.streams.node` is the other side."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import queue

@@ -1,7 +1,5 @@
 """Downloads chunks from another site as raw bytes. `dmsweb.sockets.download` describes the messages."""
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Kills what ssh sessions have left running, once the right on which they rested is revoked."""
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The kinds of streams that one node of a site can ask of another. Each is plain data, and travels in a task."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final, get_args
 

@@ -1,7 +1,5 @@
 """Opens terminals in allocations, by the executor of this node or through the node or site that runs them."""
 
-from __future__ import annotations
-
 import logging
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Tasks that measure this machine, on the node's own queue."""
 
-from __future__ import annotations
-
 from celery import shared_task
 from django.utils import timezone
 

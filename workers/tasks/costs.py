@@ -1,7 +1,5 @@
 """Tasks about costs: the meter, and the contracts and statements that go to other sites."""
 
-from __future__ import annotations
-
 from celery import shared_task
 from django.utils import timezone
 

@@ -1,7 +1,5 @@
 """Tasks of a node's executor queue: start, stop, clean up, sweep, and watch the disks."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from celery import shared_task

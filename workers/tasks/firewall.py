@@ -1,7 +1,5 @@
 """The periodic look at the firewall of this node."""
 
-from __future__ import annotations
-
 from celery import shared_task
 
 from node.selectors import local_node

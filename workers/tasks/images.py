@@ -1,7 +1,5 @@
 """Tasks that look after the container images of this node. Safe to run twice."""
 
-from __future__ import annotations
-
 from celery import shared_task
 
 from deployments.models import VmImage

@@ -1,7 +1,5 @@
 """Finds the location of this machine by the address that other sites see, on the queue `network`."""
 
-from __future__ import annotations
-
 from celery import shared_task
 
 from capabilities.config.numbers import NUMBERS

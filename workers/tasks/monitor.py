@@ -1,7 +1,5 @@
 """Periodic tasks that measure this machine, and remove or report what has expired on the site. Safe to run twice."""
 
-from __future__ import annotations
-
 import logging
 import time
 

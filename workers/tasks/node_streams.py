@@ -1,7 +1,5 @@
 """Serves logs, terminals, ports, files and secrets of this node to other nodes of the site."""
 
-from __future__ import annotations
-
 from functools import cache, partial
 
 from celery import shared_task

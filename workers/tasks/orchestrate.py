@@ -1,7 +1,5 @@
 """Tasks of the orchestrator: advance a deployment, use free resources, and make the runs and versions that are due."""
 
-from __future__ import annotations
-
 from uuid import UUID
 
 from celery import shared_task

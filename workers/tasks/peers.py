@@ -1,7 +1,5 @@
 """Tasks that contact other sites, on the queue `network`: hello, gossip, revocations, and waiting messages."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable
 

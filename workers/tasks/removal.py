@@ -1,7 +1,5 @@
 """Tasks that remove deleted deployments and old logs from the node that has their files. Safe to run twice."""
 
-from __future__ import annotations
-
 from celery import shared_task
 from django.conf import settings
 from django.utils import timezone

@@ -1,7 +1,5 @@
 """Tasks that deal with other sites for deployments, on the queue `network`: bids, parts, and reports of jobs."""
 
-from __future__ import annotations
-
 import logging
 
 from celery import shared_task

@@ -1,7 +1,5 @@
 """Periodic measurements of a node. Each task is short and never runs twice at once."""
 
-from __future__ import annotations
-
 from functools import cache
 
 from celery import shared_task

@@ -1,7 +1,5 @@
 """Tasks about the site's storage, on the queue `network`. Safe to run twice."""
 
-from __future__ import annotations
-
 from celery import shared_task
 
 from node.storage.services import TEND

@@ -3,8 +3,6 @@
 The processes of revoked ssh logins are ended from here, too, because that may need another site.
 """
 
-from __future__ import annotations
-
 from celery import shared_task
 from django.utils import timezone
 

@@ -1,7 +1,5 @@
 """Tasks of a node's executor queue: keep its part of the private networks that span several machines."""
 
-from __future__ import annotations
-
 from celery import shared_task
 
 from capabilities.config.numbers import NUMBERS

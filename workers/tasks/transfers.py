@@ -1,7 +1,5 @@
 """Tasks that copy, publish and save volumes. Last passes have their own lane: services wait for them."""
 
-from __future__ import annotations
-
 from celery import shared_task
 from django.utils import timezone
 

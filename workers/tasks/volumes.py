@@ -1,7 +1,5 @@
 """Tasks that walk through the volumes of this node, and those about volumes on other sites, on the queue `network`."""
 
-from __future__ import annotations
-
 import time
 
 from celery import shared_task

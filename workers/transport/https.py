@@ -4,8 +4,6 @@ Security does not depend on it, because envelopes and answers are signed, but pr
 verified, redirections are not followed, and unencrypted HTTP leaves this machine only if the operator allows it.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

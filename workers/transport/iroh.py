@@ -1,7 +1,5 @@
 """The transport over iroh: the same HTTP requests as over HTTPS, each on its own stream of the site's endpoint."""
 
-from __future__ import annotations
-
 import http.client
 import time
 

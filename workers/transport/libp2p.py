@@ -3,8 +3,6 @@
 A site without an address that can be dialled is still reachable: a connection that it has opened works both ways.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

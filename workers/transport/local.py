@@ -1,7 +1,5 @@
 """The transport within one site: it hands the same bytes as any other directly to the dispatcher."""
 
-from __future__ import annotations
-
 import json
 
 from node.actors.actor import get_local_actor

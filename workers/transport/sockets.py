@@ -1,7 +1,5 @@
 """WebSockets to other sites: over HTTPS, or through a tunnel of iroh."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

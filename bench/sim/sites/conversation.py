@@ -1,7 +1,5 @@
 """An orchestrator's talk with one provider, as `deployments.remote.services` has it."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """The rows of one deployment at one site, and its step: observe, reconcile, apply."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Machines that die, are suspended or cut off, sites whose processes crash, and their return."""
 
-from __future__ import annotations
-
 from bench.sim.sites.world import Node, Site, World
 from capabilities.config.numbers import NUMBERS
 from deployments.rules.failures import Cause

@@ -1,7 +1,5 @@
 """A deployment at the site that it was submitted to: its rounds, its commits, and what people wish."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

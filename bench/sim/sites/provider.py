@@ -1,7 +1,5 @@
 """A provider's job: it takes the wanted part, and reports."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace

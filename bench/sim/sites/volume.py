@@ -1,7 +1,5 @@
 """The volume of a deployment and its copies, as `deployments.engine.update.moves` and the transfers treat them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """What nodes do for the instances of one deployment: prepare, start, stop, and start again after a crash."""
 
-from __future__ import annotations
-
 import math
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Sites and their nodes, the clock, and the way of a message."""
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Callable, Collection, Mapping, Sequence

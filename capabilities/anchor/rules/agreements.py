@@ -4,8 +4,6 @@ An ordinary anchor reaches everybody to whom its subject delegates. The anchor o
 could lend this machine to strangers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """The anchors of a capability context as one immutable value with four lists: roots, require, provide and revoke."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any

@@ -4,8 +4,6 @@ The anchors are four lists: roots, require, provide and revoke. A second store, 
 that came with messages, by subject. The current time is always an argument.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Container, Iterable, Iterator
 from dataclasses import dataclass, field

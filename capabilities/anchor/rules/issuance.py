@@ -1,7 +1,5 @@
 """Tokens that a capability context issues: grants, delegations, revocations, and the tokens of a message."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Container, Iterable, Sequence
 from typing import Literal

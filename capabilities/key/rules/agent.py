@@ -8,8 +8,6 @@ A key's name is the HMAC of its keystore file under its passphrase. So only some
 the key, and a replaced file means another key.
 """
 
-from __future__ import annotations
-
 import hmac
 import json
 import socket

@@ -1,7 +1,5 @@
 """The encoding base58btc of peer ids and did:key. It handles ten digits at a time, because they fit a machine word."""
 
-from __future__ import annotations
-
 _ALPHABET = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
 _VALUES = {char: value for value, char in enumerate(_ALPHABET)}
 _TEN = 58**10

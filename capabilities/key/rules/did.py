@@ -1,7 +1,5 @@
 """DIDs of the method did:key, which contain a public key: conversion between the DID and the key."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 from capabilities.key.rules.base58 import b58decode, b58encode

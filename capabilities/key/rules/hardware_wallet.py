@@ -5,8 +5,6 @@ the device's answer into FILE: the public key, or r and s of an Ethereum persona
 must be a point of the curve and match the address, and a signature must be valid for the key.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil
@@ -73,7 +71,7 @@ def read_wallet_key(index: int) -> LedgerKey:
     raw = _read_hex_field(response, "key", 130)
     try:
         public = PublicKey(KeyType.Eth, compress_encoded_point(raw))
-    except (InvalidKeyError, ValueError):
+    except InvalidKeyError, ValueError:
         raise _build_output_refusal("key is not a public key of secp256k1 (33 or 65 bytes in hex)") from None
     key = LedgerKey(public, index)
     reported_address = response.get("address")

@@ -5,8 +5,6 @@ writes DER, as libp2p does; only one form of a signature is valid: strict DER wi
 occur only in DIDs: they verify the signatures of wallets, and never sign here.
 """
 
-from __future__ import annotations
-
 import hashlib
 from base64 import b32decode, b32encode
 from dataclasses import dataclass

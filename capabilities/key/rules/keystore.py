@@ -5,8 +5,6 @@ and gets the lowest cost. AES-256-CTR encrypts the libp2p form of the key. SHA3-
 stretched key and the ciphertext reveals a wrong passphrase.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import json
@@ -150,7 +148,7 @@ def read_keystore(path: Path) -> dict[str, object]:
         raise KeystoreError("keystore_size", f"{path} is larger than {_FILE_MAX} bytes")
     try:
         document = json.loads(data)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise KeystoreError("keystore_json", f"failed to decode key: {path} is not JSON") from None
     if not isinstance(document, dict):
         raise KeystoreError("keystore_json", f"failed to decode key: {path} is not a JSON object")

@@ -1,7 +1,5 @@
 """Bytes that only the holder of one key can read: libsodium's sealed boxes, for the X25519 key of an Ed25519 key."""
 
-from __future__ import annotations
-
 from nacl.bindings import (
     crypto_box_seal,
     crypto_box_seal_open,
@@ -26,5 +24,5 @@ def decrypt_sealed_box(reader: PrivateKey, sealed: bytes) -> bytes:
         secret = crypto_sign_ed25519_sk_to_curve25519(reader.seed() + reader.public.raw)
         public = crypto_sign_ed25519_pk_to_curve25519(reader.public.raw)
         return crypto_box_seal_open(sealed, public, secret)
-    except (CryptoError, ValueError, TypeError):
+    except CryptoError, ValueError, TypeError:
         raise InvalidKeyError("the bytes were sealed for another key") from None

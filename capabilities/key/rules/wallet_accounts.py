@@ -4,8 +4,6 @@ Any other name that begins with `ledger` is an ordinary name. A file in the site
 the original's format.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

@@ -3,8 +3,6 @@
 Other programs and devices make these signatures (a Ledger, a browser wallet). This module only verifies them.
 """
 
-from __future__ import annotations
-
 import struct
 
 from cryptography.exceptions import InvalidSignature
@@ -184,7 +182,7 @@ def verify_cardano_signature(raw: bytes, message: bytes, signature: bytes) -> bo
         at = _skip_cbor_item(signature, at)
         at = _skip_cbor_item(signature, at)
         raw_signature, at = _read_cbor_bytes(signature, at)
-    except (IndexError, ValueError):
+    except IndexError, ValueError:
         return False
     if at != len(signature) or len(raw_signature) != 64:
         return False

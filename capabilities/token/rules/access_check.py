@@ -4,8 +4,6 @@ The result for this node is definite. For another node it is definite only if th
 DID's token chains, because only that node knows whom else it trusts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 

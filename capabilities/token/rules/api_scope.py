@@ -3,8 +3,6 @@
 A scope only restricts: a call must be allowed by both the user's rights and the scope.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime

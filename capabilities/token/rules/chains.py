@@ -1,7 +1,5 @@
 """Verification of token chains, and decisions about what a token allows."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator
 
 from capabilities.config.numbers import NUMBERS

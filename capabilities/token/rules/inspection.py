@@ -1,7 +1,5 @@
 """Lists the links of a token's chain, each with its validation errors."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass

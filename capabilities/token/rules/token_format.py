@@ -3,8 +3,6 @@
 `capabilities.token.rules.chains` decides whether a token is valid. `capabilities.token.rules.tokens` exports both.
 """
 
-from __future__ import annotations
-
 import hashlib
 import secrets
 from collections.abc import Iterable, Iterator

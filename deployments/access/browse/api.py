@@ -1,7 +1,5 @@
 """The REST resources of files, which allocations and volumes have in common."""
 
-from __future__ import annotations
-
 import io
 import tarfile
 import time

@@ -1,7 +1,5 @@
 """Files as HTTP responses. Nothing in them can run as a part of the site: they are for saving, or plain pictures."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import closing, suppress

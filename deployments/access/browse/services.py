@@ -3,8 +3,6 @@
 Both are exec sessions, so they have the same limits and entries in the audit log.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Generator
@@ -30,7 +28,7 @@ from deployments.rules.browsing import validate_file_path
 from deployments.storage.volume.selectors import find_volume_refusal
 from node.models import Volume
 
-Chunks = Generator[bytes, None, None]
+Chunks = Generator[bytes]
 STATUS = {"withheld": 403, "not_found": 404, "exists": 409, "closed": 409}
 FACTS_MAX_BYTES = 4 << 20
 SEEN_S = 5.0

@@ -1,7 +1,5 @@
 """The page of a volume's files."""
 
-from __future__ import annotations
-
 from django.urls import path
 
 from deployments.access.browse.views import volume_files

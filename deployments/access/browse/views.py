@@ -1,7 +1,5 @@
 """The page of files: a folder with its entries, or a file with what can be shown of it."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Any
 from urllib.parse import urlencode

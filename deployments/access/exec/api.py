@@ -1,7 +1,5 @@
 """The read-only REST resource of exec sessions. The behavior /dms/node/allocation/exec starts them."""
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 from django.db.models import QuerySet

@@ -1,7 +1,5 @@
 """Behaviors that need the right to a terminal: run a command, connect from an allocation, show a generated secret."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from pydantic import Field

@@ -1,7 +1,5 @@
 """The options of a command, which people and other sites send alike."""
 
-from __future__ import annotations
-
 from pydantic import Field, field_validator
 
 from capabilities.config.numbers import NUMBERS

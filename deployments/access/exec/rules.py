@@ -1,7 +1,5 @@
 """The form of an ssh command, and the texts for a command and its end in the timeline and the audit log."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Reads sessions: which still run a command, and why the allocation of one has ended."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from datetime import datetime, timedelta
 

@@ -3,8 +3,6 @@
 Work on the files of an allocation or a volume is such a session, too.
 """
 
-from __future__ import annotations
-
 import secrets
 from datetime import datetime, timedelta
 from uuid import UUID

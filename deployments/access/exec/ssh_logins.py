@@ -1,7 +1,5 @@
 """Remembers who has used ssh in an allocation, so that a revocation also ends what they have left running."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from typing import Final

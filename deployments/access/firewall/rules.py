@@ -1,7 +1,5 @@
 """The openings through which a deployment reaches its own published ports."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Network

@@ -1,7 +1,5 @@
 """Tells a node's worker how far each deployment may reach."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 from ipaddress import IPv4Address, IPv4Network

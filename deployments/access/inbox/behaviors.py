@@ -4,8 +4,6 @@ For a job, the behaviors below `/dms/ensemble/<id>/allocation/` give the same an
 id, which is its inbox.
 """
 
-from __future__ import annotations
-
 from capabilities.rules.refusal import not_found
 from deployments.access.inbox.responses import (
     build_health_response,

@@ -3,8 +3,6 @@
 They are the same for its orchestrator on another site and for the people of this one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import ExitStack, suppress
 from datetime import datetime

@@ -11,8 +11,6 @@ A line has the time of its first byte, so a position is between lines. A line wi
 because a progress bar redraws it for days: in a file, each later piece of it has its own time.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import struct

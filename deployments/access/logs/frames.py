@@ -3,8 +3,6 @@
 Each frame consists of one letter, the length of its content (4 bytes, big-endian), and the content.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator
 

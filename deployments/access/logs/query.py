@@ -1,7 +1,5 @@
 """The parameters of a log request: streams, time range, search and length."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime

@@ -4,8 +4,6 @@ A bar redraws itself after a carriage return. A nested bar first goes down with 
 so those newlines do not end a line.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from itertools import islice

@@ -7,8 +7,6 @@ unknown.
 `legacy_text.is_gap_notice` recognises the notices about missing parts by their wording, also on other sites.
 """
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """The behaviors that let people connect to a port of an allocation, and publish it."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """Web addresses that an ensemble has told its programs, and that its deployment therefore takes when it is stored."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 from urllib.parse import urlsplit

@@ -3,8 +3,6 @@
 If the cache forgets them, they get requests again, and the service only shrinks later.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from django.core.cache import cache

@@ -5,8 +5,6 @@ probe asks again for some minutes. After that, the next request for the page sta
 event loop of a thread of their own. A page shows what is known, and changes when there is more.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterable

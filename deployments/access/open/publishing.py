@@ -3,8 +3,6 @@
 Visitors without a login act with the right of the address's owner, so a published service closes when that right ends.
 """
 
-from __future__ import annotations
-
 import hmac
 import secrets
 from collections.abc import Collection, Iterable, Iterator

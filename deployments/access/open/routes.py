@@ -1,7 +1,5 @@
 """Finds the instances to which the name of a service leads at the moment: its copies that are ready."""
 
-from __future__ import annotations
-
 import secrets
 from dataclasses import dataclass, field
 from datetime import timedelta

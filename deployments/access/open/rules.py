@@ -1,7 +1,5 @@
 """Constants of connections to ports, which both sides use, and the names and secrets of web addresses."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 import unicodedata

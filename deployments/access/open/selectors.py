@@ -3,8 +3,6 @@
 A publication belongs to one deployment. It counts while that deployment exists and its publisher may publish it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime

@@ -4,8 +4,6 @@ It allows any number of connections for a while, because a program opens many. E
 ticket says only who asked for which port, and that the audit log has an entry about it.
 """
 
-from __future__ import annotations
-
 from dataclasses import astuple, dataclass
 from datetime import timedelta
 
@@ -53,7 +51,7 @@ def parse_port_ticket(text: str) -> PortTicket:
     try:
         lifetime = timedelta(seconds=NUMBERS.open_ticket_lifetime_s)
         fields = signing.loads(text, salt=SALT, max_age=lifetime)
-    except (signing.BadSignature, ValueError):
+    except signing.BadSignature, ValueError:
         raise Refusal(
             "ticket_spent",
             "this ticket has expired, or is not of this site",

@@ -4,8 +4,6 @@ Web processes write these beside their requests (`dmsweb.proxy.meter`). Use and 
 the cache.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Web addresses of ports, and the visits of people there: names, one-time tickets and cookies."""
 
-from __future__ import annotations
-
 import secrets
 from contextlib import suppress
 from datetime import datetime, timedelta

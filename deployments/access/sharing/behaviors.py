@@ -1,7 +1,5 @@
 """The behaviors that share a deployment, and leave a shared one."""
 
-from __future__ import annotations
-
 from pydantic import Field
 
 from capabilities.people.naming import format_qualified_name

@@ -1,7 +1,5 @@
 """Checks a right from the rows as they are now. Open connections call these checks again and again."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

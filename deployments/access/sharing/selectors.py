@@ -1,7 +1,5 @@
 """Reads with whom deployments are shared."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from capabilities.models import Identity

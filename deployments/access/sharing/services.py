@@ -1,7 +1,5 @@
 """Shares deployments with people and a team."""
 
-from __future__ import annotations
-
 from django.db import transaction
 
 from capabilities.models import Identity

@@ -1,7 +1,5 @@
 """The team with which a deployment is shared. Its owner is always a person."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from django.db import transaction

@@ -3,8 +3,6 @@
 They often hold passwords. So they go only to people who could get them anyway, with a terminal or a new version.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """The admin pages of private networks and their routers."""
 
-from __future__ import annotations
-
 from django.contrib import admin
 
 from capabilities.admin import ReadOnlyAdmin

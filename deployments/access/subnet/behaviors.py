@@ -1,7 +1,5 @@
 """The behavior that describes a deployment's private network."""
 
-from __future__ import annotations
-
 from deployments.access.subnet.clients.behaviors import ClientsRequest
 from deployments.access.subnet.clients.rules import NETWORK
 from deployments.access.subnet.overview import NetworkOverview, build_network_overview

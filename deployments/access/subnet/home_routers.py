@@ -3,8 +3,6 @@
 Sites connect through such routers with iroh, but private networks use WireGuard, which needs one reachable machine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from capabilities.rules.hosts import is_loopback_host, is_public

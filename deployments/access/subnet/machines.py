@@ -1,7 +1,5 @@
 """Reads the machines on which a deployment has instances with addresses."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from ipaddress import IPv4Address

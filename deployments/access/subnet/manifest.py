@@ -1,7 +1,5 @@
 """The original's SubnetManifest of a deployment. It has only addresses that are in one network."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network

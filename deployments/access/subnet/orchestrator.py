@@ -3,8 +3,6 @@
 The caller holds the lock of the deployment's row.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace

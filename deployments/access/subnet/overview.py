@@ -1,7 +1,5 @@
 """A deployment's private network as people see it: its names, its machines, and the ways between them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from ipaddress import IPv4Address
 from itertools import combinations

@@ -1,7 +1,5 @@
 """A provider's part in the network of a job: it checks the plan, gives it to its nodes, and collects their reports."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """The rows of routers: their nodes get each new plan, and their reports reach the orchestrator."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from datetime import datetime, timedelta
 from typing import Any, Final

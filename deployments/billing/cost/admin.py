@@ -1,7 +1,5 @@
 """The admin pages of limits, the meter, contracts and statements."""
 
-from __future__ import annotations
-
 from django.contrib import admin
 
 from capabilities.admin import ReadOnlyAdmin

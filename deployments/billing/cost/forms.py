@@ -1,7 +1,5 @@
 """The form that proposes a contract."""
 
-from __future__ import annotations
-
 from datetime import UTC, date, datetime, time, timedelta
 from typing import Any, Final
 

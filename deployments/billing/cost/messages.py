@@ -1,7 +1,5 @@
 """Requests and responses about costs. Those of contracts have the field names of the original."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime
 from typing import Annotated, Any, Literal

@@ -1,7 +1,5 @@
 """Reads the meter. The database adds up the seconds of each price, so a sum needs one query and little memory."""
 
-from __future__ import annotations
-
 import heapq
 import itertools
 from collections import defaultdict

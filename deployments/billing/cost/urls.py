@@ -1,7 +1,5 @@
 """Pages about costs."""
 
-from __future__ import annotations
-
 from django.urls import path
 
 from deployments.billing.cost.views import contracts, months, statements

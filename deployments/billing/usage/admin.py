@@ -1,7 +1,5 @@
 """The rows of usage in the admin."""
 
-from __future__ import annotations
-
 from django.contrib import admin
 
 from capabilities.admin import ReadOnlyAdmin

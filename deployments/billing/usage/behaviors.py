@@ -1,7 +1,5 @@
 """The behavior that lists who uses and holds which resources."""
 
-from __future__ import annotations
-
 from pydantic import Field
 
 from deployments.billing.usage.rules import By, Line, Period, UsageAmounts

@@ -1,7 +1,5 @@
 """The charts of usage and of lending, as sizes and text. The pages draw them without a script."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, tzinfo

@@ -1,7 +1,5 @@
 """Amounts of resources over a time, and the periods and groups for which people see them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, fields
 from datetime import datetime, timedelta, tzinfo

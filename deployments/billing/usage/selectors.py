@@ -1,7 +1,5 @@
 """Reads which resources people use and hold, at the moment or over a time, as far as a person may see it."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from dataclasses import asdict
 from datetime import datetime, tzinfo

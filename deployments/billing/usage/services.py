@@ -4,8 +4,6 @@ The hourly sweep counts the hours that have ended. What has been used since then
 a deployment is deleted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import asdict
 from datetime import datetime, timedelta

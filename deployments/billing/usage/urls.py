@@ -1,7 +1,5 @@
 """Pages of the usage."""
 
-from __future__ import annotations
-
 from django.urls import path
 
 from deployments.billing.usage import views

@@ -1,7 +1,5 @@
 """The page that shows who uses and holds which resources, also as a table for spreadsheets."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, tzinfo
@@ -64,7 +62,7 @@ FIGURES = {
 Choice = TypeVar("Choice", bound=StrEnum)
 
 
-def _read_choice(request: HttpRequest, name: str, default: Choice) -> Choice:
+def _read_choice[Choice: StrEnum](request: HttpRequest, name: str, default: Choice) -> Choice:
     """Return the value of a parameter, or the default if it is none of the choices."""
     value = request.GET.get(name, "")
     return next((choice for choice in type(default) if choice.value == value), default)
@@ -130,7 +128,7 @@ def _get_user_zone(request: HttpRequest) -> tzinfo:
     """Return the time zone that the person has chosen, else UTC."""
     try:
         return ZoneInfo(getattr(request.user, "time_zone", ""))
-    except (ValueError, OSError, ZoneInfoNotFoundError):
+    except ValueError, OSError, ZoneInfoNotFoundError:
         return UTC
 
 

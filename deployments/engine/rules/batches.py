@@ -1,7 +1,5 @@
 """Groups instances, so that one action covers all instances that have the same reason."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from typing import TypeVar
 
@@ -13,7 +11,7 @@ from deployments.rules.states import Desired
 Key = TypeVar("Key", bound=Hashable)
 
 
-def group_instances(
+def group_instances[Key: Hashable](
     instances: Iterable[Instance], key: Callable[[Instance], Key]
 ) -> dict[Key, tuple[Instance, ...]]:
     """Group instances by a key, keeping their order."""

@@ -5,8 +5,6 @@
   capacity elsewhere, and a successor there starts only once the provider has confirmed that it gives the job up.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime
 

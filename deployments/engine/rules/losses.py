@@ -5,8 +5,6 @@ itself. A provider stops its leased instances when it loses contact with the orc
 this site stops those with `failure_recovery: redeploy` (`workers.runtime.fencing`). Each side uses its own clock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """Lifts the leases of parts on other sites, and releases unused parts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 

@@ -1,7 +1,5 @@
 """Derives the phase of an instance from its desired state and reported status. See docs/development/engine.md."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Places allocations that have no instance: requests bids, then commits the winners or waits in the queue."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
 

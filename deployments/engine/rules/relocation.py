@@ -4,8 +4,6 @@ A move is an update in which instances are outdated because of their machine. Th
 instances run. Then those stop, the remaining changes are copied, and the new instances start.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 

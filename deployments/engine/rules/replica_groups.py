@@ -1,7 +1,5 @@
 """Runs a replica group as a unit. If one replica must restart, all get new instances, which start together."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from datetime import datetime
 

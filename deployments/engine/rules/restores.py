@@ -1,7 +1,5 @@
 """Implements `failure_recovery: restore`: new instances wait until their volumes are restored from backups."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime
 

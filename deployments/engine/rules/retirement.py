@@ -1,7 +1,5 @@
 """The rules by which an orchestrator retires instances. `placement` then places the missing allocations."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from datetime import datetime
 

@@ -3,8 +3,6 @@
 An instance is *on trial* if the update has placed it. The update succeeds once all such instances are up.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from datetime import datetime, timedelta
 

@@ -4,8 +4,6 @@ Most other rules do not see spare instances. An activated spare is an ordinary n
 its predecessor has ended.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from datetime import datetime

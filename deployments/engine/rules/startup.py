@@ -1,7 +1,5 @@
 """Takes new instances from reserved capacity to running, and resumes ended instances."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping
 from datetime import datetime

@@ -1,7 +1,5 @@
 """The status of a deployment. It is derived here, and nowhere else."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime

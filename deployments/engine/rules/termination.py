@@ -1,7 +1,5 @@
 """Decides when a whole deployment fails, and stops its instances."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from datetime import datetime
 from functools import partial

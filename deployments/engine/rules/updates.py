@@ -1,7 +1,5 @@
 """Decides when an update rolls back, pauses or finishes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 

@@ -1,7 +1,5 @@
 """Builds the statements and failed checks that the rules attach to their actions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 
 from capabilities.config.numbers import NUMBERS

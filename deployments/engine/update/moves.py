@@ -4,8 +4,6 @@ Data is copied from where an ensemble node last ran to where its next instances 
 rollback, which therefore brings back what was written at the target.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """REST resources of allocations, and of the tombstones that remain of deleted ones."""
 
-from __future__ import annotations
-
 from functools import cached_property
 from typing import ClassVar
 

@@ -1,7 +1,5 @@
 """Behaviors of allocations: list, restart and stop them, and read what resources they use."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 from django.db.models import QuerySet

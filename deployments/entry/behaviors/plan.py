@@ -1,7 +1,5 @@
 """The behavior that plans a deployment without submitting it."""
 
-from __future__ import annotations
-
 from pydantic import Field
 
 from capabilities.people.services import get_visible_team

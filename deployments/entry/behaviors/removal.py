@@ -1,7 +1,5 @@
 """The behaviors that delete ended deployments."""
 
-from __future__ import annotations
-
 from django.db import transaction
 from pydantic import AliasChoices, Field
 

@@ -1,7 +1,5 @@
 """Answers the repeat of a submission or a stop that crashed after its change was stored."""
 
-from __future__ import annotations
-
 from deployments.messages import (
     DeploymentShutdownResponse,
     NewDeploymentRequest,

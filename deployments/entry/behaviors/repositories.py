@@ -1,7 +1,5 @@
 """The behavior that fetches a Git repository, with the caller's login for it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from deployments.spec.formats.repository import Repository

@@ -1,7 +1,5 @@
 """Behaviors of secrets: set, list and delete them, and give them to the site that starts an allocation."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Iterator
 from typing import NamedTuple

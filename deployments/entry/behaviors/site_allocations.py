@@ -3,8 +3,6 @@
 Each is a capability of its own. They also check that the caller orchestrates the job.
 """
 
-from __future__ import annotations
-
 from capabilities.rules.refusal import Refusal
 from deployments.access.exec.behaviors import ExecResponse, issue_exec_ticket
 from deployments.access.inbox.responses import (

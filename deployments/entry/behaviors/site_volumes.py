@@ -1,7 +1,5 @@
 """The answers of a provider about the volumes of an orchestrator. A site reaches only its own."""
 
-from __future__ import annotations
-
 from capabilities.rules.refusal import Refusal, not_found
 from deployments.access.worker_interfaces import ExecCommand
 from deployments.remote.allocation_messages import Done

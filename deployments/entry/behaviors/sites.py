@@ -1,7 +1,5 @@
 """Behaviors between orchestrator and provider: bids, parts and reports."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.utils import timezone

@@ -1,7 +1,5 @@
 """Finds the jobs that a start would begin without their results, so that a page can ask first."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from deployments.lifecycle.allocation.rules.results import starts_empty

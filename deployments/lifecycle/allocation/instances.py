@@ -1,7 +1,5 @@
 """Finds the instance that has a log. The attempts of an allocation count on from one instance to the next."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from django.db.models import QuerySet

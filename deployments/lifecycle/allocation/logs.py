@@ -1,7 +1,5 @@
 """The log of an allocation as an HTTP response: complete, as a download, or followed."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import threading

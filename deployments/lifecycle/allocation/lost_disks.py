@@ -1,7 +1,5 @@
 """Asks before a stop or a restart deletes the disks of virtual machines."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from capabilities.people.naming import require_owner_in_name

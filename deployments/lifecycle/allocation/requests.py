@@ -1,7 +1,5 @@
 """Finds what the address of a page names, for the views of several parts."""
 
-from __future__ import annotations
-
 from django.http import Http404
 from django.shortcuts import get_object_or_404
 

@@ -1,7 +1,5 @@
 """Reads of allocations: their resource use, as the newest figures and as series for charts, and who has them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
 from itertools import groupby

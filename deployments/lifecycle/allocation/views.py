@@ -1,7 +1,5 @@
 """Views of the resource use of a deployment's allocations: the table of current figures and the data of the charts."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.contrib.auth.decorators import login_required

@@ -1,7 +1,5 @@
 """The admin page of what waits for what."""
 
-from __future__ import annotations
-
 from django.contrib import admin
 
 from capabilities.admin import ReadOnlyAdmin

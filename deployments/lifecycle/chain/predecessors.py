@@ -1,7 +1,5 @@
 """Finds the work that a wait means: by the name that a person has typed, and later by its owner and name."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from capabilities.models import Identity

@@ -1,7 +1,5 @@
 """Names predecessors in the responses of REST."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from rest_framework.generics import GenericAPIView

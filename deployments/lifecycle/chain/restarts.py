@@ -1,7 +1,5 @@
 """Lets work that starts again wait for the current runs of its predecessors. The caller holds its lock."""
 
-from __future__ import annotations
-
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.chain.predecessors import find_current_predecessor, get_end_time

@@ -1,7 +1,5 @@
 """Reads the values of `--after`, for the command line and the form."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

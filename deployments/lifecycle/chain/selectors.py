@@ -1,7 +1,5 @@
 """Queries for work that waits for other work."""
 
-from __future__ import annotations
-
 from django.db.models import Q, QuerySet
 from django.db.models.functions import Coalesce
 

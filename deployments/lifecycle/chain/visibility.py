@@ -3,8 +3,6 @@
 Reasons and events are stored without the name, so a reader that skips this module shows less, and never too much.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace

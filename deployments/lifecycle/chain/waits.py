@@ -1,7 +1,5 @@
 """Checks what new work may wait for. The same checks run again when its predecessor has ended."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Final

@@ -1,7 +1,5 @@
 """Compares uploaded files by their content. The digest of a bundle also depends on the times of its files."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from functools import cache

@@ -4,8 +4,6 @@ That release kept no containers, knew no copies, and gave services that have not
 put mounted texts into the ensemble.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 

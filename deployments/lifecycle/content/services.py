@@ -4,8 +4,6 @@ The engine compares members. So an allocation whose content is the same gets the
 gets a new `revision`.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence

@@ -4,8 +4,6 @@ A pin uses only members that sites of every release with builds know: the digest
 build `pull` with an argument that gives its image another name.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import replace

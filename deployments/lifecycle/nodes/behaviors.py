@@ -1,7 +1,5 @@
 """Behaviors that drain a node, and that remove one that will not come back."""
 
-from __future__ import annotations
-
 from pydantic import Field
 
 from capabilities.rules.refusal import Refusal

@@ -1,7 +1,5 @@
 """Finds the work that waits for a machine which is offline."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import datetime

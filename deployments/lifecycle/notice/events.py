@@ -4,8 +4,6 @@ A line is written in the transaction of its cause, so no kill loses it, and the 
 for some seconds: by then an owner who watches has seen it, and it is known whether a failure was the last word.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta

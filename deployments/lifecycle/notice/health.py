@@ -1,7 +1,5 @@
 """Tells owners of a service that stays unhealthy. Its check does not end it, so no other notice would come."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from typing import Final
 

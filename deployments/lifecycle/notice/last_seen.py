@@ -4,8 +4,6 @@ A command that waits and a page in front both ask again after each change. If th
 one notice too many.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import datetime
 from typing import Final

@@ -1,7 +1,5 @@
 """Tells people that the time of a deployment, or their quota, is nearly used."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from datetime import datetime, timedelta
 from typing import Final

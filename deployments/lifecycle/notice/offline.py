@@ -3,8 +3,6 @@
 The first has the kind and the key of the operators' alarm, so an operator who owns the work gets only one of the two.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Sequence
 from datetime import datetime

@@ -4,8 +4,6 @@ A notice leaves the site. Reasons and details may quote a log, a command or a se
 only from names, numbers and named causes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ bridge, MKNOD and SYS_CHROOT have a long history in escapes, and AUDIT_WRITE wri
 has `no-new-privileges`, so that no program gains rights by its setuid bit or its file capabilities.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final
 

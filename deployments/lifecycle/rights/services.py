@@ -4,8 +4,6 @@ The node decides when it places an instance, and the row keeps the answer. So ne
 preference surprises a version that runs. Only a withdrawn allowance reaches it, at its next start.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from capabilities.models import Identity

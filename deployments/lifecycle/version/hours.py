@@ -1,7 +1,5 @@
 """Keeps the hours of a deployment equal to those of its wanted version. The topic `schedule` acts on them."""
 
-from __future__ import annotations
-
 from django.utils import timezone
 
 from deployments.models import Deployment, Schedule

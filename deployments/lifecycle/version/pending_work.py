@@ -1,7 +1,5 @@
 """Work that waits for a place, or will run later. It has no rows yet, but what it names is in use already."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 

@@ -1,7 +1,5 @@
 """Reads versions. A version never changes, so the last ones are kept, parsed. Callers must not change them."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Stores versions."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from django.db import transaction

@@ -1,7 +1,5 @@
 """Datasets: published volumes, their versions, and the machines that have copies."""
 
-from __future__ import annotations
-
 from django.db import models
 from django.utils import timezone
 

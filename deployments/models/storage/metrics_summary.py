@@ -1,7 +1,5 @@
 """The summaries of the metrics in stored results."""
 
-from __future__ import annotations
-
 from django.db import models
 
 from deployments.models.storage.results_version import ResultsVersion

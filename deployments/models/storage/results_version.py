@@ -1,7 +1,5 @@
 """The stored versions of the results of jobs."""
 
-from __future__ import annotations
-
 from django.db import models
 from django.utils import timezone
 

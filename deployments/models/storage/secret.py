@@ -1,7 +1,5 @@
 """Secrets, and the sealed record of those that an allocation has had."""
 
-from __future__ import annotations
-
 from django.db import models
 from django.utils import timezone
 

@@ -1,7 +1,5 @@
 """Volume transfers and the backup settings of volumes."""
 
-from __future__ import annotations
-
 import uuid
 
 from django.db import models

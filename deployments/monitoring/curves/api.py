@@ -1,7 +1,5 @@
 """The curves of a job in the REST API."""
 
-from __future__ import annotations
-
 from rest_framework import serializers
 
 from deployments.monitoring.curves.rules.facts import Curve, JobMetrics

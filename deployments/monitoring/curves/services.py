@@ -1,7 +1,5 @@
 """Reads the metrics files in a job's results. The cache has a summary of each, so only new bytes are read."""
 
-from __future__ import annotations
-
 import hashlib
 import time
 from contextlib import closing

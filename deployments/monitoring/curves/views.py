@@ -1,7 +1,5 @@
 """The card Metrics of a job's Overview. The page fetches it afterwards, because it may wait for another machine."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """The REST representation of a job's periods."""
 
-from __future__ import annotations
-
 from datetime import UTC
 from typing import Final
 

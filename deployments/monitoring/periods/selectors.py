@@ -3,8 +3,6 @@
 A timeline cannot tell that. It lacks what a lent machine did while this site was off.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -6,8 +6,6 @@ download: 45.6kB [00:01, 454kB/s]
 Epoch 62/99 ━━━━━━━━╸━━━━━━━━━━━ 412/1000 0:02:13 • 0:03:10 3.10it/s loss: 0.930
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Reads the progress of jobs for those who may read their logs."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Stores the newest progress bar of a task."""
 
-from __future__ import annotations
-
 from deployments.models import Allocation
 from deployments.monitoring.progress.rules import ProgressBar, dump_progress_bar, load_progress_bar
 from node.pages.live import publish_live_update

@@ -1,7 +1,5 @@
 """The REST resources of an allocation's newest results."""
 
-from __future__ import annotations
-
 from django.http import HttpResponseBase
 from drf_spectacular.types import OpenApiTypes
 from drf_spectacular.utils import OpenApiParameter, extend_schema

@@ -1,7 +1,5 @@
 """The age of this site's copy of a job's results, or the reason why there is none."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """The newest results of a job as a download, whether it runs, waits or has ended."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Reads a job's results: in its container while it runs, and otherwise from the newest that this site has."""
 
-from __future__ import annotations
-
 import json
 import posixpath
 from collections.abc import Callable

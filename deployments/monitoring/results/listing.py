@@ -1,7 +1,5 @@
 """Lists the files in a job's results: a stored version at once, and a container with a few requests."""
 
-from __future__ import annotations
-
 import fnmatch
 import heapq
 import posixpath

@@ -1,7 +1,5 @@
 """The summary of a job's results, for the card Results and the REST API."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The card Results, which a job's Overview fetches after it has loaded, and its downloads."""
 
-from __future__ import annotations
-
 from django.contrib.auth.decorators import login_required
 from django.core.exceptions import PermissionDenied
 from django.http import HttpRequest, HttpResponse, HttpResponseBase

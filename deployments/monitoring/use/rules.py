@@ -1,7 +1,5 @@
 """The figures of the card Use, from a job's newest sample."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

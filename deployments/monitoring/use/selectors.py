@@ -1,7 +1,5 @@
 """Reads the use of a job from the samples and charges that this site has stored."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from capabilities.models import Identity

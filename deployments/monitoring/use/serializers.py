@@ -1,7 +1,5 @@
 """The use of a job in the REST API."""
 
-from __future__ import annotations
-
 from rest_framework import serializers
 
 from deployments.monitoring.use.rules import ByteUse, GpuUse, JobUse

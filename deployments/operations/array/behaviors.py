@@ -1,7 +1,5 @@
 """Behaviors of arrays: submit, list, inspect, cancel, run the rest again, delete."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import replace

@@ -4,8 +4,6 @@ A task becomes a deployment in the transaction that marks it as queued, under th
 once, whichever process is killed, and a repeated call is harmless.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Sequence

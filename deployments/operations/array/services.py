@@ -1,7 +1,5 @@
 """Submits, cancels, repeats and deletes arrays."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Takes what the tries of an array have come to into its tasks."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta

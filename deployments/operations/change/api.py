@@ -1,7 +1,5 @@
 """The REST resource of versions."""
 
-from __future__ import annotations
-
 from typing import Any, ClassVar
 
 from django.db.models import QuerySet

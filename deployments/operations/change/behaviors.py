@@ -4,8 +4,6 @@ A capability includes the paths below it. So whoever may update may also go back
 read the history.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from django.db import transaction

@@ -1,7 +1,5 @@
 """Finds the files that a change discards: those that an instance has written outside its volumes."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 

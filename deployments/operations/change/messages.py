@@ -1,7 +1,5 @@
 """Requests and responses of the behaviors that change a deployment, or show its versions."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Self
 
 from pydantic import Field, model_validator

@@ -1,7 +1,5 @@
 """The outlook of a change: whether it fits, where there will be a gap, and its price. Stores nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

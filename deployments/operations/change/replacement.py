@@ -1,7 +1,5 @@
 """Gives a new deployment the placement and limits of the one that it replaces."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from capabilities.models import Identity

@@ -1,7 +1,5 @@
 """The next version of a job that gets other limits. Nothing else changes."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from capabilities.models import Identity

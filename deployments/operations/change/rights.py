@@ -4,8 +4,6 @@ Every version runs as the owner: with their secrets, files, volumes, datasets, i
 a token for one deployment, may use only those that the deployment has already.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import cached_property, partial

@@ -1,7 +1,5 @@
 """The next version of a deployment that goes back to an earlier one."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from capabilities.models import Identity

@@ -1,7 +1,5 @@
 """The next version of a deployment whose services get other numbers of copies. Nothing else changes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

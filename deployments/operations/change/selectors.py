@@ -1,7 +1,5 @@
 """Reads the history of deployments, and finds the deployment that `apply` means."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """The next version of a deployment. It is checked as a submission is, and then handed to the engine."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 from datetime import datetime

@@ -5,8 +5,6 @@
    killed, the next sweep continues. Deployments that another site still has to stop are deleted after that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime, timedelta
 from functools import partial

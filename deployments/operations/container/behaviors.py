@@ -1,7 +1,5 @@
 """Behaviors that start, stop and list single containers. Each container is a deployment."""
 
-from __future__ import annotations
-
 from deployments.behaviors import deployment_shutdown
 from deployments.engine.desired_state import request_allocation_stop
 from deployments.lifecycle.allocation.lost_disks import require_disks_kept

@@ -1,7 +1,5 @@
 """Requests and responses of the container behaviors."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Literal, Self
 

@@ -1,7 +1,5 @@
 """Builds the ensemble of one allocation that `/dms/node/container/start` submits for a single container."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Final

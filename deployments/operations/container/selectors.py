@@ -1,7 +1,5 @@
 """The containers of a node: those of deployments that the caller may see, and external ones."""
 
-from __future__ import annotations
-
 from django.db.models import Q, QuerySet
 
 from capabilities.people.naming import filter_by_owned_name

@@ -1,7 +1,5 @@
 """Behaviors that create, renew, remove and show the hook of a deployment. Whoever may update it may call them."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Takes the request to a hook. It only writes a row: GitHub and GitLab wait only 10 s for the answer."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Final
 

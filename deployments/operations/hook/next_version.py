@@ -1,7 +1,5 @@
 """The next version of a hook's deployment: the wanted one, with the newest commits and images."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

@@ -4,8 +4,6 @@ A call is settled in the transaction that stores its version, so a killed worker
 arrive during a try wait for another one, because the try may have fetched before their commit.
 """
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from typing import Final
 

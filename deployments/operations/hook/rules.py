@@ -3,8 +3,6 @@
 The request only says when to look. The site takes nothing that it deploys from it.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
@@ -158,7 +156,7 @@ def _parse_body(body: bytes) -> object:
         if body.startswith(b"payload="):
             return json.loads(parse_qs(body.decode(), max_num_fields=16)["payload"][0])
         return json.loads(body)
-    except (ValueError, KeyError, RecursionError):
+    except ValueError, KeyError, RecursionError:
         return None
 
 

@@ -1,7 +1,5 @@
 """The repositories that a deployment follows, and whether its hook counts."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Creates, renews and removes the hook of a deployment."""
 
-from __future__ import annotations
-
 import secrets
 from datetime import datetime
 

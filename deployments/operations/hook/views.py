@@ -1,7 +1,5 @@
 """The address of a hook. Its secret is the only login, and its answers are for programs."""
 
-from __future__ import annotations
-
 from django.http import HttpRequest, HttpResponse, JsonResponse
 from django.utils import timezone
 from django.views.decorators.cache import never_cache

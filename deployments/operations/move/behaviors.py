@@ -1,7 +1,5 @@
 """The behaviors that move a deployment, and tell how far its move is."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

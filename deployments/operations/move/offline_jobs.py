@@ -3,8 +3,6 @@
 A machine that does not answer may still be working. So only the job's owner decides this, at the time or in advance.
 """
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from collections.abc import Collection

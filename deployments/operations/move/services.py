@@ -1,7 +1,5 @@
 """A deployment's move to another machine, as its owner asks for it and follows it. The engine carries it out."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections.abc import Collection, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The behaviors that a client needs before it runs or starts a job again."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import TypedDict
 from urllib.parse import quote

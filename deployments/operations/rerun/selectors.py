@@ -1,7 +1,5 @@
 """Finds the job or the array that an earlier `run` of the same command has made."""
 
-from __future__ import annotations
-
 from django.db.models import Q
 
 from capabilities.models import Identity

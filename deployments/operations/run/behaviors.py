@@ -1,7 +1,5 @@
 """The behavior that runs a command as a service of a deployment would."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any
 
 from pydantic import Field

@@ -1,7 +1,5 @@
 """A one-off: a deployment of one task, which runs a command as a service of another deployment would."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final

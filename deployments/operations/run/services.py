@@ -1,7 +1,5 @@
 """Finds the place of a one-off beside its deployment, and checks that what it depends on runs there."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from capabilities.models import Identity

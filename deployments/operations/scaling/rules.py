@@ -1,7 +1,5 @@
 """The one decision about the number of a service's copies: it grows at once, and shrinks after a time."""
 
-from __future__ import annotations
-
 import math
 from typing import Final, NamedTuple
 

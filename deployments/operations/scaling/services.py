@@ -1,7 +1,5 @@
 """Reads the load of a deployment's services, and sets their desired number of replicas. This makes no version."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """The admin pages of schedules and their runs. People change them on the page Schedules."""
 
-from __future__ import annotations
-
 from django.contrib import admin
 
 from capabilities.admin import ReadOnlyAdmin

@@ -1,7 +1,5 @@
 """The REST resource of schedules."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import ClassVar
 

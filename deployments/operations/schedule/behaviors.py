@@ -1,7 +1,5 @@
 """Behaviors of schedules. Whoever may list and inspect deployments may do that with schedules, too."""
 
-from __future__ import annotations
-
 from capabilities.people.naming import require_owner_in_name
 from capabilities.rules.refusal import not_found
 from deployments.models import Schedule, ScheduleRun

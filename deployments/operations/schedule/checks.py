@@ -1,7 +1,5 @@
 """The checks before each run, and the notices about a run that is refused or hangs."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Final

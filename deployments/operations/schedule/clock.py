@@ -1,7 +1,5 @@
 """The sweep that finds what is due, and the step that a worker then takes for one schedule."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Checks a request for a schedule as far as that can be done before its first run."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """Schedules and runs as behaviors and pages show them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 from typing import Final

@@ -1,7 +1,5 @@
 """Stops a service at the end of its hours, and starts it again at their beginning."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from typing import Final
 

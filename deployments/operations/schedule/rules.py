@@ -1,7 +1,5 @@
 """Decides which due times get a run, and whether the price of a run needs its owner."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta

@@ -4,8 +4,6 @@ Each of the two steps is one transaction under the schedule's lock. So any worke
 another, or after one was killed.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final

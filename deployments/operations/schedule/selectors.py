@@ -1,7 +1,5 @@
 """Reads schedules and their runs."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 

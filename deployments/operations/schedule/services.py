@@ -1,7 +1,5 @@
 """Creates, changes, pauses and deletes schedules, and runs them by hand."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import datetime
 

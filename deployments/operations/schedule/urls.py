@@ -1,7 +1,5 @@
 """Pages of schedules."""
 
-from __future__ import annotations
-
 from django.urls import path
 
 from deployments.operations.schedule import views

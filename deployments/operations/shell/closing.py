@@ -1,7 +1,5 @@
 """Ends the shells of jobs, and passes their results on to the jobs."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 from django.db import transaction

@@ -1,7 +1,5 @@
 """Opens the shell of a failed or stopped job. `JobShell` describes the steps, and each request takes the next one."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import datetime
 

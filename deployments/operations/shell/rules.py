@@ -1,7 +1,5 @@
 """Which jobs can have a shell, what the shell's deployment runs, and when it counts as unused."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final

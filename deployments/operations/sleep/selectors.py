@@ -1,7 +1,5 @@
 """Reads what instances do, and how far a deployment is on its way out of sleep."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Sequence
 from datetime import datetime, timedelta

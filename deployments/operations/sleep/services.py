@@ -1,7 +1,5 @@
 """Puts idle deployments to sleep, and wakes them. Sleep is a stop that the next use undoes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 

@@ -1,7 +1,5 @@
 """Behaviors that start, stop and list single virtual machines. Each one is a deployment."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Requests and responses of the behaviors for virtual machines."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Literal
 
 from pydantic import Field, StringConstraints, ValidationInfo, field_validator

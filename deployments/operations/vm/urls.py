@@ -1,7 +1,5 @@
 """Forms about the disk images of virtual machines, which the page of images shows."""
 
-from __future__ import annotations
-
 from django.urls import path
 
 from deployments.operations.vm import views

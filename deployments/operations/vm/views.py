@@ -1,7 +1,5 @@
 """Forms about the disk images of virtual machines: add one from the web, and delete one."""
 
-from __future__ import annotations
-
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
 from django.http import HttpRequest, HttpResponse

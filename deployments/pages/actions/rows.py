@@ -1,7 +1,5 @@
 """The buttons of each row of a list, in a number of queries that does not grow with the rows."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final

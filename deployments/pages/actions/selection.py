@@ -1,7 +1,5 @@
 """The effects of stopping or deleting the selected deployments and arrays."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence, Set
 from dataclasses import dataclass
 from typing import Final

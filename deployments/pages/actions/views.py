@@ -1,7 +1,5 @@
 """Stops or deletes the selected rows of a list after one confirmation."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 from dataclasses import replace

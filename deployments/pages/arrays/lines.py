@@ -1,7 +1,5 @@
 """The one line that an array has in lists of deployments. Its numbers are in its row, so no task is read."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Builds the request that submits all tasks of an array again, as a new array."""
 
-from __future__ import annotations
-
 from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.chain.predecessors import find_current_predecessor
 from deployments.lifecycle.chain.waits import build_never_met_refusal, unmount_results

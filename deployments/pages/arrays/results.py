@@ -1,7 +1,5 @@
 """The logs and results of an array as one tar archive, in the folders that `./dms deployments array fetch` makes."""
 
-from __future__ import annotations
-
 import io
 import tarfile
 import tempfile

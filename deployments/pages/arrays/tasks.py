@@ -1,7 +1,5 @@
 """The tasks of an array: one page in a constant number of queries, or all of them for a spreadsheet."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass

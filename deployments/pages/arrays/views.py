@@ -1,7 +1,5 @@
 """The page of an array, and its buttons."""
 
-from __future__ import annotations
-
 import shlex
 from typing import Final
 

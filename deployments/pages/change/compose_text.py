@@ -1,7 +1,5 @@
 """The page "Change" shows a person's compose file in place of its translation, whenever both mean the same."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass

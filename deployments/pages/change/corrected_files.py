@@ -1,7 +1,5 @@
 """The next version of a job that continues with corrected files."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The form of the page "Change". Only the fields that somebody has changed are written into the text."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """The newest update or move on the page of a deployment, while that is under way or after it has failed."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The pages' view of a difference, and of a draft whose base is no longer the wanted version."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass, replace

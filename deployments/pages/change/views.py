@@ -1,7 +1,5 @@
 """The pages "Change", "Continue", "Versions" and "Roll back". A text is not applied before its review was shown."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The REST resource that compares runs."""
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 from django.http import HttpResponseBase

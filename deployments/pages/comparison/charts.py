@@ -1,7 +1,5 @@
 """A comparison as its page shows it: the cells of each row, and a chart for each metric."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Tells apart the jobs in a list that have the same name."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from typing import Final

@@ -1,7 +1,5 @@
 """Finds the runs to compare, and reads their parameters. No query is made for each run."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final

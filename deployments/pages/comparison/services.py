@@ -1,7 +1,5 @@
 """Compares runs. The page, the REST API and through that the command line and the Python API all get this."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Gets the summary of each run's metrics: a stored one while the job does not run, and otherwise from its files."""
 
-from __future__ import annotations
-
 import hashlib
 import time
 from collections.abc import Collection, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The page that compares runs, and the card with the best tasks on the page of an array."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from django.contrib.auth.decorators import login_required

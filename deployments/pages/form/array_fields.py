@@ -1,7 +1,5 @@
 """The part "Array" of the form: the indices or lines for which the ensemble runs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Behaviors with which programs use the templates of the form."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The form's tiles for the kinds of GPUs in the pool. They come from bids that the form has anyway."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 A request from the fields has no text. The server writes it, so no script stands between the fields and the deployment.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Mapping

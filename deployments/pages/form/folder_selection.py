@@ -1,7 +1,5 @@
 """Tells the browser which files of a folder stay at home, by the same function as the command line."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

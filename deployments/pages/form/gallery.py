@@ -1,7 +1,5 @@
 """The page with all templates, and their logos."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The job of the form in its folder. All its changes are kept, and without an image it runs as `run train.py` does."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 import shlex

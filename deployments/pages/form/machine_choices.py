@@ -1,7 +1,5 @@
 """The sizes and the machines that the form offers, each with whether the work fits there and at what price."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 

@@ -3,8 +3,6 @@
 A draft holds mounts as words of the form `NAME:/path`. The rows are another way to edit those words.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

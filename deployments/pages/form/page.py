@@ -1,7 +1,5 @@
 """The context of the page "New deployment", and of the parts of it that answer while somebody types."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """The part "After" of the form: the jobs and arrays for which new work can wait."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import Final

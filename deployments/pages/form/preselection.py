@@ -1,7 +1,5 @@
 """How a new form begins: a job runs the person's project, and the size is a smaller one if only that fits now."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final

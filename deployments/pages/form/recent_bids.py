@@ -4,8 +4,6 @@ A request for a plan holds nothing at the other site. It names amounts and abili
 so most keystrokes lead to a request whose answer is known already.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Makes the text of a deployment from a Git repository: from its compose file, or else from its Dockerfile."""
 
-from __future__ import annotations
-
 import json
 import posixpath
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Sizes, secrets and the command line of the form, and the words for whether work fits."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The answer to a draft: where it would run, whose machine that is, the price, and whether it fits. Holds nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """The page "New deployment". Each of its buttons sends the whole form, so it works without scripts."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 

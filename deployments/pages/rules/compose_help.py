@@ -1,7 +1,5 @@
 """The help beside the editor for a compose file: the common keys, and what they mean on this site."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from deployments.spec.ensemble.keywords import KeywordGroup, KeywordHelp

@@ -4,8 +4,6 @@ The boxes form a grid, so that even twenty of them are readable. The curves run 
 `graph_routes`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass

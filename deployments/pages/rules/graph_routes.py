@@ -6,8 +6,6 @@
 4. A label lies on a horizontal part of its route, which is kept long enough that labels do not overlap.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

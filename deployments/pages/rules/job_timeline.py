@@ -1,7 +1,5 @@
 """Words the timeline of a job with one container. Its owner knows nothing of services, bids or reservations."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterable
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The use of a service against its limit, summed over its copies, with a small curve of the last minutes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from statistics import fmean

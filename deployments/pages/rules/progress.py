@@ -1,7 +1,5 @@
 """The progress of a deployment for its page: five steps with durations, and the timeline."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Chooses the button that most likely mends a failed deployment."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Leaves out the timeline events that only repeat another. Programs still get every change of the status."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, Protocol, TypeVar
 
@@ -39,7 +37,9 @@ class TimelineEvent(Protocol):
 Event = TypeVar("Event", bound=TimelineEvent)
 
 
-def drop_repeated_events(events: Iterable[Event], *, has_one_allocation: bool) -> list[Event]:
+def drop_repeated_events[Event: TimelineEvent](
+    events: Iterable[Event], *, has_one_allocation: bool
+) -> list[Event]:
     """Return the events, oldest first, without the changes of the status that add nothing to their causes."""
     kept: list[Event] = []
     cause_kinds: set[str] = set()  # what has happened since the last change of the status

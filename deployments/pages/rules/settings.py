@@ -1,7 +1,5 @@
 """The settings of each service that a form shows, read from an ensemble's text and written to it."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Compares and merges the texts of versions, line by line."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 from difflib import SequenceMatcher

@@ -5,8 +5,6 @@
 deployment of the owner, or cannot stand in an address, the address has `NAME~1a2b3c4d` with the beginning of the id.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from contextlib import suppress

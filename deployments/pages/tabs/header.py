@@ -1,7 +1,5 @@
 """The head that all pages of one deployment share: its facts, its tabs, its actions, and the one to take next."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, fields, replace
 from functools import cached_property

@@ -1,7 +1,5 @@
 """The form that creates, renews and removes the hook of a deployment."""
 
-from __future__ import annotations
-
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
 from django.http import HttpRequest, HttpResponse

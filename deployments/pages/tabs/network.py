@@ -1,7 +1,5 @@
 """The tab Network of a deployment, and its forms that connect and disconnect computers."""
 
-from __future__ import annotations
-
 from typing import Final
 from urllib.parse import urlencode
 

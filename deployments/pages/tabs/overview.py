@@ -1,7 +1,5 @@
 """The content of the tab Overview: a card for each service, the logs to follow, the latest activity, and the costs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta

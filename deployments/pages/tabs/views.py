@@ -1,7 +1,5 @@
 """The views of a deployment's tabs. Versions is in `deployments.pages.change`."""
 
-from __future__ import annotations
-
 import re
 import secrets
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The forms "New volume", "Upload" and "Download from an address"."""
 
-from __future__ import annotations
-
 from typing import Final, cast
 from urllib.parse import urlsplit
 

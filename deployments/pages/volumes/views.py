@@ -1,7 +1,5 @@
 """The pages "New volume", "Upload" and "Download from an address"."""
 
-from __future__ import annotations
-
 import json
 from typing import Final
 

@@ -1,7 +1,5 @@
 """REST resources of bid requests and bids, read-only."""
 
-from __future__ import annotations
-
 from functools import cached_property
 from typing import ClassVar
 

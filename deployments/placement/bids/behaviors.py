@@ -1,7 +1,5 @@
 """Behaviors that list bid requests and bids."""
 
-from __future__ import annotations
-
 from typing import Literal, TypedDict
 
 from pydantic import Field

@@ -1,7 +1,5 @@
 """Queries for the page of received bid requests: the answers of this site's nodes, and the outcome."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Behaviors with which people and teams choose whose machines may run their work."""
 
-from __future__ import annotations
-
 from pydantic import Field
 
 from capabilities.models import Identity, Team

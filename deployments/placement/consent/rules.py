@@ -1,7 +1,5 @@
 """The machines that a deployment may use, and the question before it first uses those of another owner."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """Reads where the work of a person may run, and which sites wait for their answer."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from django.db.models import Q, QuerySet

@@ -1,7 +1,5 @@
 """Stores which sites a person accepts, and who wants own machines only."""
 
-from __future__ import annotations
-
 from django.db import transaction
 
 from capabilities.models import Identity, Team

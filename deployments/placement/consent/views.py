@@ -1,7 +1,5 @@
 """The page "Where my work runs", and the question about another owner on the other pages."""
 
-from __future__ import annotations
-
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
 from django.http import HttpRequest, HttpResponse

@@ -1,7 +1,5 @@
 """The behavior that returns the graph: sites, nodes, and the ensemble nodes that run on them."""
 
-from __future__ import annotations
-
 from typing import TypedDict
 
 from pydantic import Field

@@ -1,7 +1,5 @@
 """The labels of an ensemble's graph: the worst state at a vertex, and the measured bandwidth at an edge."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Protocol, TypedDict

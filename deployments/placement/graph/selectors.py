@@ -1,7 +1,5 @@
 """Ensemble nodes as vertices on the nodes that run them, and what was measured between these."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 
 from deployments.models import Allocation, Deployment

@@ -12,8 +12,6 @@ is proven to be the cheapest (`Placement.optimal`); for larger ones it is the be
 same bids and seed give the same placement, in any order of the bids. `explanations` explains why each bid won or lost.
 """
 
-from __future__ import annotations
-
 from deployments.placement.matching.cost import (
     TERMS,
     WEIGHTS,

@@ -1,7 +1,5 @@
 """The cost of a bid: its rank in the capability comparator, as the weighted terms that add up to it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from decimal import Decimal
 

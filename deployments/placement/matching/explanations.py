@@ -1,7 +1,5 @@
 """Explanations with numbers: why a bid won or lost, and why no set of bids meets all constraints."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace

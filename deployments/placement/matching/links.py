@@ -1,7 +1,5 @@
 """Connections between providers: as measured, and as limited by the speed of light between known places."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The placement problem (ensemble nodes, bids, edges) and its solution, the placement."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 

@@ -6,8 +6,6 @@ from the best placement and places them again. The limits count steps (one candi
 on the bids and the seed. `until` is a second limit, by the clock, for slow machines.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """A partial placement, with the costs and constraints of the problem in a form that the search reads quickly."""
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter, defaultdict
 from collections.abc import Iterator

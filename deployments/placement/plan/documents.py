@@ -1,7 +1,5 @@
 """The parts of a plan as JSON."""
 
-from __future__ import annotations
-
 from typing import TypedDict
 
 from deployments.spec.formats.answers import Reason

@@ -3,8 +3,6 @@
 `engine.preview` says what the engine would do with them.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence

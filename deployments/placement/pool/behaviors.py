@@ -1,7 +1,5 @@
 """The behavior that lists the pool. Its path lies below `plan`, which shows the same bids."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from deployments.placement.consent.rules import Machines

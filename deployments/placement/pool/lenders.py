@@ -3,8 +3,6 @@
 So a provider shows no more than in its bids, and sites of every release answer. The last answer of each site is kept.
 """
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """The request for the machines of the pool, and its response."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from pydantic import Field

@@ -1,7 +1,5 @@
 """Reads the pool: the room on this site's machines, and the sums over all sites."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """The page "Machines": the pool, and the command that adds a machine to this site."""
 
-from __future__ import annotations
-
 from django import forms
 from django.contrib.auth.decorators import login_required
 from django.http import HttpRequest, HttpResponse

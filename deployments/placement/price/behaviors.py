@@ -1,7 +1,5 @@
 """Behaviors about the price of a deployment."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from pydantic import Field

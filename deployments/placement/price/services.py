@@ -1,7 +1,5 @@
 """The sum for an hour of a deployment, and a person's limit."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The form with which people set the price above which they want to be asked."""
 
-from __future__ import annotations
-
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
 from django.http import HttpRequest, HttpResponse

@@ -1,7 +1,5 @@
 """Behaviors that show the queue, and set who may use how much of the site."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from pydantic import Field

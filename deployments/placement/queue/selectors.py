@@ -1,7 +1,5 @@
 """The queue and its groups, as far as a person may see them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """The page of the queue."""
 
-from __future__ import annotations
-
 from django.urls import path
 
 from deployments.placement.queue import views

@@ -1,7 +1,5 @@
 """The page that shows who waits in which order and why, and the weights of the groups."""
 
-from __future__ import annotations
-
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
 from django.http import HttpRequest, HttpResponse

@@ -1,7 +1,5 @@
 """Behaviors that read, set and list quotas."""
 
-from __future__ import annotations
-
 from typing import TypedDict
 
 from pydantic import Field

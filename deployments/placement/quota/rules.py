@@ -5,8 +5,6 @@ waiting deployment can therefore never exceed the quota later. A successor and i
 the larger of them counts.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass, fields

@@ -1,7 +1,5 @@
 """Quotas in the database: reads the limits and their use, refuses what would exceed them, and changes them."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 

@@ -1,7 +1,5 @@
 """The choice among the bids of a round: the cost of each bid, the winners, and the reasons."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections import Counter

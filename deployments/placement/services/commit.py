@@ -1,7 +1,5 @@
 """Commits on this site's nodes: the resources and ports of all allocations, or none."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Measurements for an ensemble's edges: latency and bandwidth between the sites that bid."""
 
-from __future__ import annotations
-
 import functools
 import logging
 from collections.abc import Mapping, Sequence, Set

@@ -1,7 +1,5 @@
 """The neighbours of a new instance in its deployment: the ports that it shares, and what is in its way."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Behaviors with which a site announces its shutdown, and hears of that of another."""
 
-from __future__ import annotations
-
 from deployments.remote.goodbye.messages import GoodbyeResponse
 from deployments.remote.goodbye.services import GOODBYE, announce_shutdown, record_goodbye
 from node.actors.registry import Call, behavior

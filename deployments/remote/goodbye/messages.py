@@ -1,7 +1,5 @@
 """The answer to the announcement of a shutdown."""
 
-from __future__ import annotations
-
 from pydantic import Field
 
 from node.actors.rules.message import Message

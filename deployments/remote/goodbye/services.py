@@ -1,7 +1,5 @@
 """Sends and stores the news that a site goes away. Without it, the others notice the silence a little later."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Final
 from uuid import UUID

@@ -1,7 +1,5 @@
 """Behaviors of lending. Their paths lie below onboarding: who makes an offer may also pause it."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from capabilities.rules.refusal import Refusal

@@ -1,7 +1,5 @@
 """Clears the caches that the people of other sites have on this site's machines."""
 
-from __future__ import annotations
-
 from django.db import transaction
 
 from capabilities.models import Identity

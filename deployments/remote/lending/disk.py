@@ -1,7 +1,5 @@
 """Reads the disk space that other sites use on this site's machines."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Names and removes all that an ended site has left on this site's machines."""
 
-from __future__ import annotations
-
 from django.db import transaction
 from django.db.models import Q, QuerySet
 

@@ -1,7 +1,5 @@
 """Requests and responses of the behaviors of lending."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from pydantic import Field

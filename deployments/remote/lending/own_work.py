@@ -1,7 +1,5 @@
 """Finds the guests that keep the work of this site's own people from a GPU."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Reads the pauses of lending, and finds the guests that they keep away or evict."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator
 from datetime import datetime

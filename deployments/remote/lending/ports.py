@@ -1,7 +1,5 @@
 """Reads the ports that listen on this site's machines for the work of other sites."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from django.db.models import QuerySet

@@ -1,7 +1,5 @@
 """The meters of the page "Lending", which show the use of an offer."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from node.pages.rules.formats import format_core_number, format_gib

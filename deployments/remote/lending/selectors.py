@@ -1,7 +1,5 @@
 """Reads what runs on this site's machines for other sites, and what they have held in the last days."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from datetime import UTC, date, datetime, time, timedelta

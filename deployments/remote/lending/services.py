@@ -1,7 +1,5 @@
 """Begins and ends the pauses of lending. Bids and the engine follow them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import datetime, timedelta
 

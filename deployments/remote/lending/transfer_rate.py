@@ -1,7 +1,5 @@
 """Limits the rate at which a machine exchanges files with the sites of its guests."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """The wish for an instance on its way to a provider. It only moves on, so a late or repeated message undoes nothing."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired

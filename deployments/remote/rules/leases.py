@@ -5,8 +5,6 @@ An instance has a lease while it may move to another site: until it has started,
 gets no further lease, and counts as lost once its last lease, and the time to stop, must be over.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta

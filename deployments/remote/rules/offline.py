@@ -3,8 +3,6 @@
 The provider names the limit in its bid, and both sites store it at the commit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import datetime
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The life of a part, from its first commit to its end. Changes in between only raise its generation."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Decides what an orchestrator makes of a provider's report on one instance."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from deployments.remote.rules.reports import ObservedState, RemoteInstanceReport

@@ -1,7 +1,5 @@
 """A provider's report on one instance. It comes from another site, so reading it bounds every member."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from datetime import UTC, datetime
@@ -259,5 +257,5 @@ def _parse_time(text: str) -> datetime | None:
     try:
         moment = datetime.fromisoformat(text) if text else None
         return moment.astimezone(UTC) if moment and moment.tzinfo else None
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None

@@ -3,8 +3,6 @@
 Without this, each upgrade that takes longer than a lease would end the work that may be placed anew elsewhere.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

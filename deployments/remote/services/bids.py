@@ -1,7 +1,5 @@
 """Whether a provider keeps its bids. A bid binds once, and only for exactly what it was made for."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime

@@ -4,8 +4,6 @@ The token is never sent: this site recognises the other one by its key. So delet
 once.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from django.utils import timezone

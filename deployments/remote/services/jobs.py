@@ -1,7 +1,5 @@
 """The provider's jobs: whose they are, their instances, and their leases."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 from django.db.models import Exists, OuterRef, Q, QuerySet

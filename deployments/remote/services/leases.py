@@ -1,7 +1,5 @@
 """The lease that the orchestrator's messages give to a part; `deployments.remote.rules.leases` says why."""
 
-from __future__ import annotations
-
 import time
 
 from django.conf import settings
@@ -32,6 +30,6 @@ def _compute_lease_length_s() -> float:
     """Return the length of a lease: longer than usual before a planned absence of this site."""
     try:
         left = float(settings.DMS_HOME.absent_until_file.read_text()) - time.time()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         left = 0.0
     return max(NUMBERS.job_lease_s, left)

@@ -1,7 +1,5 @@
 """The message that is due for a part, made from the wishes of its instances."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime

@@ -4,8 +4,6 @@ A worker claims a part, sends the message that is due (`part_requests.find_due_p
 facts. Every message may be sent twice.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Messages that providers send on their own: bids, and reports on jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import datetime
 from typing import Any

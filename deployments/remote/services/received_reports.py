@@ -4,8 +4,6 @@ Each report has the complete state, so only the newest one matters; others may b
 caller holds the lock of the deployment's row.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from datetime import datetime, timedelta
@@ -374,7 +372,7 @@ def _store_ports(row: Allocation, report: RemoteInstanceReport, now: datetime) -
     rows = Allocation.objects.filter(pk=row.pk)
     try:
         ports = _build_instance_ports(row, report.ports)
-    except (LookupError, ValueError):
+    except LookupError, ValueError:
         if row.desired == Desired.HOLD:
             write_off_allocations(
                 rows, Cause.REFUSED, "its answer cannot be used: the ports do not match", now

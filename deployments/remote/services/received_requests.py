@@ -1,7 +1,5 @@
 """Answers to bid requests of other sites. They are stored, because a bid binds this site."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """The provider's reports on jobs. Each has the complete state, so only the newest one matters."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import time

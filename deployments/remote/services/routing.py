@@ -4,8 +4,6 @@ The original addresses allocations as actors (`/dms/allocation/...`, `/dms/actor
 translated to a behavior below the path of the ensemble, so an orchestrator needs only the right to that path.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Values of ensemble fields that `run` needs. They stand apart, because the readers take long to load."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Check the rules that concern several members: names must exist, nodes must agree, and there are no cycles."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 from dataclasses import replace
 from ipaddress import IPv4Network

@@ -1,7 +1,5 @@
 """The V1 JSON of an ensemble, which is stored and travels to other sites."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The order in which allocations start: levels of `depends_on`."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 
 from deployments.spec.ensemble.model import COMPLETED, NONE, STARTED, AllocationSpec, Ensemble

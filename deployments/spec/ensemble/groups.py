@@ -1,7 +1,5 @@
 """Groups: copies that know their ranks and each other, and that start together or not at all."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Final

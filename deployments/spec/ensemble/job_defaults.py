@@ -1,7 +1,5 @@
 """The name and the environment that a job gets by default."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """List the keys of an ensemble for the help beside the editor. They come from the schema, so that none is missing."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cache

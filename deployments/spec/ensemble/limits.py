@@ -4,8 +4,6 @@ A reader counts before it expands, so that a small text cannot cost much time or
 document, which a site can change, are `ensemble_max_*` in `capabilities.config.numbers`.
 """
 
-from __future__ import annotations
-
 import shlex
 from dataclasses import dataclass
 from typing import Final

@@ -4,8 +4,6 @@ A manifest key is `node.allocation`, an allocation's id `<ensemble>_<node>.<allo
 `<node>-standby-<n>` with n from 1.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from ipaddress import IPv4Network
 from typing import TYPE_CHECKING, Any

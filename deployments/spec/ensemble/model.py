@@ -4,8 +4,6 @@ Each of its maps is a record in `members` or `workload`, which reads, stores and
 them from here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Self, TypeVar
@@ -104,7 +102,9 @@ EXTERNAL_VOLUMES = "external_volumes"
 NETWORK_VOLUMES = "network_volumes"
 
 
-def _make_named_records_type(kind: type[Named], about: str, pattern: str) -> FieldType[Mapping[str, Named]]:
+def _make_named_records_type[Named: (AllocationSpec, NodeSpec)](
+    kind: type[Named], about: str, pattern: str
+) -> FieldType[Mapping[str, Named]]:
     def load(value: object) -> Mapping[str, Named]:
         return {
             name: kind.load(body, name=name)

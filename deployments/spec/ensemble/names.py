@@ -1,7 +1,5 @@
 """The patterns of names: hosts, images, environment variables, volumes."""
 
-from __future__ import annotations
-
 import re
 
 _LABEL = r"[A-Za-z0-9](?:[A-Za-z0-9-]{0,61}[A-Za-z0-9])?"

@@ -3,8 +3,6 @@
 The steps: decode and load within limits, read each member and its older forms, check the rules between members.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from collections.abc import Mapping as MappingABC
 from dataclasses import dataclass, replace

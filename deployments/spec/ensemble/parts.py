@@ -1,7 +1,5 @@
 """Cut an ensemble into the parts that providers run, and prepare these parts for them."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Any

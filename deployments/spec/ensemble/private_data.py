@@ -1,7 +1,5 @@
 """Tells whether an ensemble gives the owner of its machine something to read that is not public."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

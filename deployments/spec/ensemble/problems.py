@@ -1,7 +1,5 @@
 """Errors and warnings about an ensemble, each with its place, a message and a hint."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 Commands and labels are hidden too, because a compose file puts the values of variables into them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

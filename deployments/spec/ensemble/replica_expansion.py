@@ -4,8 +4,6 @@ Everything after the parser sees only copies. Whatever named the service names t
 and ports. A copy may also have the name of its service, so that a service which grows keeps its instance.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence

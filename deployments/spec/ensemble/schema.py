@@ -4,8 +4,6 @@ It describes the current form as people write it. `parse` decides what is accept
 between members that a schema cannot express.
 """
 
-from __future__ import annotations
-
 from copy import deepcopy
 
 from deployments.spec.ensemble.model import Ensemble, SupervisorSpec

@@ -1,7 +1,5 @@
 """Build the fragments of the JSON Schema with which the readers describe the members of an ensemble file."""
 
-from __future__ import annotations
-
 from typing import Any
 
 Schema = dict[str, Any]

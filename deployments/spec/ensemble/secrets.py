@@ -5,8 +5,6 @@ in its `build`. This is the form in which an ensemble is stored and travels. Onl
 fills in the values.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Mapping, Sequence

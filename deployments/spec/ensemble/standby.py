@@ -1,7 +1,5 @@
 """The meaning of `redundancy` beyond its number: the names of standbys, and what they will not have."""
 
-from __future__ import annotations
-
 from deployments.spec.ensemble.model import Ensemble, NodeSpec
 from deployments.spec.ensemble.problems import Problem, join_field_path
 from deployments.statements.groups import format_group_names

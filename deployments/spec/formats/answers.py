@@ -1,7 +1,5 @@
 """Objects that several answers of the site have in common."""
 
-from __future__ import annotations
-
 from typing import NotRequired, TypedDict
 
 # Servers of other protocols have no web address. They would log a request in HTTP as an error, or as an attack.

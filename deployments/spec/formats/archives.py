@@ -3,8 +3,6 @@
 A workload or another site has made them, and people unpack them with any program. So only what is harmless goes on.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import re

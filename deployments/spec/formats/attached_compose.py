@@ -1,7 +1,5 @@
 """A compose file travels to the site as a comment in its translation, which every request and release accepts."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Final

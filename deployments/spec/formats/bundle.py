@@ -8,8 +8,6 @@ All of this consists of chunks, like the files themselves. So one mechanism stor
 no step needs the whole list in memory.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from contextlib import suppress

@@ -13,8 +13,6 @@ No link leads out of the folder. Only containers may need such a link, so a fold
 apart, as `"links": {"site": "/etc/available/site"}`.
 """
 
-from __future__ import annotations
-
 import heapq
 import json
 import re

@@ -5,8 +5,6 @@ exponential time, and a node also reads the patterns of strangers. So all patter
 states are the bits of a number.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 import unicodedata

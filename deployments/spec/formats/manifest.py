@@ -1,7 +1,5 @@
 """The members of a manifest, in the form of the original."""
 
-from __future__ import annotations
-
 from typing import TypedDict
 
 from node.actors.rules.handle import HandleDocument

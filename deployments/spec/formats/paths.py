@@ -1,7 +1,5 @@
 """Paths inside a workload or an archive."""
 
-from __future__ import annotations
-
 import posixpath
 
 

@@ -1,7 +1,5 @@
 """The address of a Git repository, as Docker writes it: `https://example.org/lab/train.git#main:scripts`."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 from typing import ClassVar, Final

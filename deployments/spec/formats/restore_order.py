@@ -5,8 +5,6 @@ written first. The clock of a file system ticks only every few milliseconds, tho
 an archive at once. So the newest few of similar entries come in archives of their own.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections import Counter

@@ -8,8 +8,6 @@ A version of results is a bundle. The files of each path of `results` lie under 
     originals.json   for `keep_changes`: the fingerprint that each changed file had in the upload
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from enum import StrEnum

@@ -9,8 +9,6 @@ folder, or an unchanged file, that the job got with its upload. Another site has
 checks all of it.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -112,7 +110,7 @@ def _parse_entry(document: dict[str, object]) -> BundleEntry:
 def _load_line(line: bytes) -> dict[str, object]:
     try:
         document = json.loads(line)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         document = None
     if not isinstance(document, dict):
         raise InvalidBundleError("a line in the manifest of the results is no JSON object")

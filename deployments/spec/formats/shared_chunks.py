@@ -4,8 +4,6 @@ Where a shared chunk ends follows from the name and the rough size of its last f
 only the chunk in which it lies.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Runs a command in the project of a folder that somebody has chosen, as `run` does on the command line."""
 
-from __future__ import annotations
-
 import os
 import posixpath
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Finds a script's project and its dependency file. The caller reads the files, so they can be anywhere."""
 
-from __future__ import annotations
-
 import glob
 import os
 import tomllib

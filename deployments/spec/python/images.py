@@ -1,7 +1,5 @@
 """Chooses the official Python image for a project."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Behaviors that add templates from Git repositories to the site."""
 
-from __future__ import annotations
-
 from pydantic import Field
 
 from deployments.spec.formats.repository import ADDRESS_MAX

@@ -1,7 +1,5 @@
 """The compose files from a repository, with their logos and an index, so that no list reads them all."""
 
-from __future__ import annotations
-
 import hashlib
 import posixpath
 import re
@@ -99,7 +97,7 @@ def load_catalogue_index(source: Path) -> CatalogueIndex:
     """Return the index in the folder of a repository; an empty one if it has none."""
     try:
         return _INDEX.validate_json((source / FOLDER / INDEX).read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return CatalogueIndex()
 
 

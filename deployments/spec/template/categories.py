@@ -1,7 +1,5 @@
 """The gallery's categories. Catalogues use dozens of words for them, many for a single app."""
 
-from __future__ import annotations
-
 from typing import Final
 
 OTHER: Final = "other"

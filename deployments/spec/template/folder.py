@@ -1,7 +1,5 @@
 """The folder of the site's own templates. With a storage, the one in the home is a copy."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext

@@ -1,7 +1,5 @@
 """The templates that the page offers: those of the product in `examples/templates`, the site's own, and catalogues."""
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Iterable, Iterator, Sequence

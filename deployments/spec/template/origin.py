@@ -4,8 +4,6 @@ The line is signed for its person. A colleague who may change the text could oth
 owner's next update would hand to the containers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import asdict, dataclass
 from typing import Final
@@ -51,7 +49,7 @@ def find_template_origin(did: str, text: str) -> TemplateOrigin | None:
         return TypeAdapter(TemplateOrigin).validate_json(
             _make_signer(did).unsign(line.removeprefix(_LINE_PREFIX))
         )
-    except (BadSignature, ValueError):
+    except BadSignature, ValueError:
         return None
 
 

@@ -9,8 +9,6 @@ and a `type` (see `Kind`). Its `default` is written as in an ensemble, while an 
 field. A `gpus` field can have `"requires": {"min_cuda": "12"}`, which applies while `image` has its default.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex
@@ -233,7 +231,7 @@ def _extract_file_values(template: Template, text: str) -> tuple[str, dict[str, 
         if mounts := [json.loads(unescape_placeholders(item)) for item in DATASET_ITEM.findall(text)]:
             values[DATASETS] = shlex.join(f"{mount['dataset']}:{mount.get('path')}" for mount in mounts)
         block = "".join(f"{line}\n" for line in _format_file_lines(execution_line, values))
-    except (ValueError, RecursionError, Refusal):
+    except ValueError, RecursionError, Refusal:
         return text, {}
     return (text.replace(block, "", 1), values) if block in text else (text, {})
 
@@ -362,7 +360,7 @@ def _parse_field_value(form_field: TemplateField, written: str) -> str | None:
     written = unescape_placeholders(written)
     try:
         decoded = json.loads(written)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         # It stood within quotation marks.
         try:
             decoded = json.loads(f'"{written}"')

@@ -1,7 +1,5 @@
 """The templates that a site takes from Git repositories, each in a folder below the site's own templates."""
 
-from __future__ import annotations
-
 import json
 import os
 import posixpath

@@ -4,8 +4,6 @@ People edit these files at any time, so no command can write the index as it doe
 the entries that it needs, and an entry is valid while its digest matches.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 from collections.abc import Iterable, Mapping
@@ -68,7 +66,7 @@ def _build_entry(outline: Template) -> IndexEntry:
 def _read_index(site_folder: Path) -> dict[str, IndexEntry]:
     try:
         return _INDEX.validate_json((site_folder / INDEX_FILE).read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {}
 
 

@@ -1,7 +1,5 @@
 """Finds what filling in a template again changes, apart from the values that the update gives."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 

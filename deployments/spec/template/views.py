@@ -1,7 +1,5 @@
 """The button that adds the templates of a Git repository."""
 
-from __future__ import annotations
-
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
 from django.http import HttpRequest, HttpResponse

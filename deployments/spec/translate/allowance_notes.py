@@ -1,7 +1,5 @@
 """Note the members that are kept, but that the owner of a node must allow."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Build the ensemble as a tree from the services, with the place in the compose file of each part."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 

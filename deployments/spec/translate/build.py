@@ -1,7 +1,5 @@
 """Translate `build`: the folder travels to the node that runs the service, and the node makes the image."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Iterable
 from collections.abc import Mapping as Variables

@@ -1,7 +1,5 @@
 """Translate a compose file: read its services, group them, write the ensemble, and parse it to prove it valid."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping as Variables
 from collections.abc import Sequence
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 docs/reference/compose-fields.md says for each what becomes of it. Everything else in a compose file is a mistake.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 

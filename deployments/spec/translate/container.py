@@ -1,7 +1,5 @@
 """Translate the options that a container has in compose and in ensembles alike."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from capabilities.rules import units

@@ -1,7 +1,5 @@
 """Read the environment variables of a service: `environment` as list or map, `env_file`, and `label_file`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping as Variables
 
 from deployments.spec.ensemble.names import ENVIRONMENT

@@ -1,7 +1,5 @@
 """Put services on ensemble nodes. A project is one node, unless its author says otherwise with `x-dms`."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """Translate health checks and their timings."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from capabilities.config.numbers import NUMBERS

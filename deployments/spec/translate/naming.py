@@ -1,7 +1,5 @@
 """Choose a valid name for each allocation."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Collect the notes of a translation: errors, what is not carried over, and what is assumed, each with its place."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Translate published ports: the short and the long form, ranges, UDP."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Translate restart policies: `restart` and `deploy.restart_policy`."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 from typing import Any

@@ -1,7 +1,5 @@
 """Read one service of a compose file."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping as Variables
 from dataclasses import dataclass, field
 from typing import Any

@@ -1,7 +1,5 @@
 """Read CPU, memory and GPUs of a service, and assume the disk, which compose files lack, and missing amounts."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from decimal import Decimal, InvalidOperation
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Translate `deploy.update_config` and `deploy.rollback_config`. Their members mean the same in an ensemble."""
 
-from __future__ import annotations
-
 from deployments.spec.ensemble.fields.updates import UpdateSpec
 from deployments.spec.translate.notes import ComposeSection
 from deployments.spec.translate.yaml_writer import CommentedText

@@ -1,7 +1,5 @@
 """Write an ensemble as YAML for people: with comments, and with quotes only where they are needed."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Mapping, Sequence

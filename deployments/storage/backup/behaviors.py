@@ -3,8 +3,6 @@
 A capability includes the paths below it. So whoever may list volumes may list their own backups, and reads no file.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from capabilities.people.naming import require_owner_in_name

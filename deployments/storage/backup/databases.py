@@ -1,7 +1,5 @@
 """Decides what a backup pauses. A backup of files that a database is writing cannot be restored."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from deployments.spec.ensemble.model import AllocationSpec, AllocationType, BackupSpec

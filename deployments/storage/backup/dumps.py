@@ -1,7 +1,5 @@
 """The services whose backup command has to run for a complete backup, and what is saved instead when it cannot."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from deployments.models import START_REQUESTED, Allocation, VolumeBackup

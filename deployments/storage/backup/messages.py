@@ -1,7 +1,5 @@
 """Requests and responses of the behaviors that back volumes up and restore them."""
 
-from __future__ import annotations
-
 from pydantic import Field
 
 from deployments.rules.browsing import PATH_MAX

@@ -1,7 +1,5 @@
 """Reads which volumes get backups, which services want a say in them, and who sees their snapshots."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Asks for the backup of a volume and for a restore. A worker of the host node does both."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Sequence
 from datetime import datetime

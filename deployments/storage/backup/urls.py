@@ -1,7 +1,5 @@
 """Pages of the backups of volumes."""
 
-from __future__ import annotations
-
 from django.urls import path
 
 from deployments.storage.backup import views

@@ -1,7 +1,5 @@
 """Pages of the backups of volumes: all of them, those of one volume, and one with its files and its restore."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from pathlib import PurePosixPath

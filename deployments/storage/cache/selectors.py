@@ -1,7 +1,5 @@
 """Finds the jobs that have a cache."""
 
-from __future__ import annotations
-
 from deployments.models import Allocation
 from deployments.spec.ensemble.model import AllocationType
 from deployments.storage.image.rules import FETCH

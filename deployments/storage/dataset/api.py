@@ -1,7 +1,5 @@
 """The REST resource of datasets."""
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 from django.db.models import QuerySet

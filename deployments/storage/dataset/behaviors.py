@@ -1,7 +1,5 @@
 """Behaviors of datasets: publish a volume, list versions, change who may mount them, and withdraw them."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from django.db import transaction

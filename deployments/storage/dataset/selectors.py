@@ -1,7 +1,5 @@
 """Queries for the rights to datasets, and for their copies. A right is that to a row, never that to a digest."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Publishes and withdraws datasets. A worker of the host node reads the volume, and deletes what is withdrawn."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from datetime import datetime, timedelta
 from typing import Final

@@ -1,7 +1,5 @@
 """Pages of datasets."""
 
-from __future__ import annotations
-
 from django.urls import path
 
 from deployments.storage.dataset import views

@@ -1,7 +1,5 @@
 """The page of datasets, and the forms that publish a volume and withdraw a version."""
 
-from __future__ import annotations
-
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
 from django.http import HttpRequest, HttpResponse

@@ -6,8 +6,6 @@ folder sends only what is new. The names of all chunks follow from their content
 Results travel the other way, in the same chunks: as snapshots while an allocation runs, and when it has ended.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Iterable, Iterator
 from contextlib import suppress

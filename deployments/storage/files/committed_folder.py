@@ -1,7 +1,5 @@
 """A stored folder, as `select_files` reads it."""
 
-from __future__ import annotations
-
 import posixpath
 from collections import defaultdict
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Requests and responses about files that travel in chunks. A chunk has at most 512 KiB, a message at most 1 MiB."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Sequence
 from typing import Annotated, Final, Literal, Self

@@ -1,7 +1,5 @@
 """An uploaded folder as the project folder of a compose file. No name in that file reaches the server's own disk."""
 
-from __future__ import annotations
-
 import posixpath
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Checks of the uploaded files that deployments use."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Container
 

@@ -4,8 +4,6 @@ A signed message gets either a few bytes, or a ticket for a stream of many. A ti
 stream makes the checks of the message when it opens, and repeats them while it runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import astuple, dataclass
 from typing import Final, get_args
@@ -117,7 +115,7 @@ def parse_download_ticket(ticket: str) -> tuple[Identity, Download]:
     """Return who got a ticket, and for what. Raise Refusal unless this site has just signed it."""
     try:
         site_id, kind, fields = signing.loads(ticket, salt=SALT, max_age=TICKET_LIFETIME_S)
-    except (signing.BadSignature, ValueError):
+    except signing.BadSignature, ValueError:
         raise Refusal("ticket_spent", "this ticket has expired, or is not of this site", status=403) from None
     return Identity.objects.get(pk=site_id), KINDS[kind](*fields)
 

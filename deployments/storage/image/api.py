@@ -1,7 +1,5 @@
 """The read-only REST resource of images."""
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 from django.db.models import QuerySet

@@ -1,7 +1,5 @@
 """Behaviors of container images: list them, pull one in advance, and delete one that nothing uses."""
 
-from __future__ import annotations
-
 import re
 
 from django.db.models import QuerySet, Sum

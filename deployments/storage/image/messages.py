@@ -1,7 +1,5 @@
 """Messages of the behaviors of images."""
 
-from __future__ import annotations
-
 from pydantic import Field
 
 from node.actors.rules.message import Message

@@ -3,8 +3,6 @@
 The instances of a service that have one `revision` share their image. Every site decides that from its own rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from django.db.models import Max, Q

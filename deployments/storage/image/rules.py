@@ -1,7 +1,5 @@
 """The names of images on the nodes that use them, and which image an instance ran."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

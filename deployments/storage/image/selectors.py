@@ -1,7 +1,5 @@
 """Images that a person may see, and what uses them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from django.db.models import CharField, OuterRef, Q, QuerySet, Subquery, Value

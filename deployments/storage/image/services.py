@@ -1,7 +1,5 @@
 """Disk images by name: add and delete them, and put their files into the ensembles that name them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Pages of container images."""
 
-from __future__ import annotations
-
 from django.urls import path
 
 from deployments.storage.image import views

@@ -1,7 +1,5 @@
 """Pages of container images: the list, a pull in advance, and the deletion of an image."""
 
-from __future__ import annotations
-
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
 from django.db.models import Q

@@ -1,7 +1,5 @@
 """Tells an owner what keeps `failure_recovery: restore` from working: beforehand, and when the machine is lost."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from datetime import datetime
 

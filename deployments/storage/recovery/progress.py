@@ -1,7 +1,5 @@
 """Reads for the engine which new instances have to wait for restores, and how far those are."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 

@@ -4,8 +4,6 @@ The volumes on the lost machine stay the valid ones until all their backups are 
 restored ones take their place. So a machine that returns before that has lost nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta

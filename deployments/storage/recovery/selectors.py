@@ -1,7 +1,5 @@
 """Reads whether backups can take the place of the volumes on a lost machine, and which nodes can take them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 

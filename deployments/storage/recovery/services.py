@@ -3,8 +3,6 @@
 The caller holds the lock of the deployment's row; only `discard_orphaned_recoveries` takes it by itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 

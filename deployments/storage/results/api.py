@@ -1,7 +1,5 @@
 """The download of results, which the REST resources of deployments and allocations have in common."""
 
-from __future__ import annotations
-
 from typing import TypedDict
 
 from django.http import HttpResponseBase

@@ -1,7 +1,5 @@
 """Holds back a start that would leave results behind on another site, which serves only those of the last attempt."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from capabilities.rules.product import DMS

@@ -1,7 +1,5 @@
 """Limits the results that nobody has downloaded. They are never deleted for that, so their owner's new work waits."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from django.db.models import QuerySet, Sum

@@ -1,7 +1,5 @@
 """Notes results as fetched when a download of them has been sent to its end."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Final, cast
 

@@ -3,8 +3,6 @@
 The node that runs a job takes a snapshot of its results, and the job's site fetches the chunks that it lacks.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Lists, reads and packs the files of one version of a job's results, at the paths that they had in the container."""
 
-from __future__ import annotations
-
 import os
 import posixpath
 from collections.abc import Generator, Iterable, Iterator

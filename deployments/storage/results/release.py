@@ -3,8 +3,6 @@
 This also works after the agreement between the two sites has ended.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 from typing import Any, Final

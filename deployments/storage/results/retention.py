@@ -3,8 +3,6 @@
 Age and limits delete a version only if somebody else has it, or if a later attempt has taken its place.
 """
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 from django.db.models import Exists, F, OuterRef, Q, QuerySet, Sum

@@ -1,7 +1,5 @@
 """Records the versions of a job's results, and finds them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from django.db import transaction

@@ -1,7 +1,5 @@
 """The results of an ended allocation as an HTTP response."""
 
-from __future__ import annotations
-
 import os
 import posixpath
 import threading

@@ -1,7 +1,5 @@
 """The REST resource of secrets, which never contains a value."""
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 from django.db.models import Q, QuerySet

@@ -1,7 +1,5 @@
 """Makes the generated secrets that a deployment names and its owner does not have yet."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from secrets import SystemRandom
 

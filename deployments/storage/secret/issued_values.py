@@ -1,7 +1,5 @@
 """The values that the orchestrator has given to its instances. They tell whether a secret has changed for one."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from django.db.models import F

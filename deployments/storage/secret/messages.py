@@ -1,7 +1,5 @@
 """Requests and responses about secrets. No response contains a value."""
 
-from __future__ import annotations
-
 import base64
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """Numbered secrets, such as `run.HF_TOKEN.2`. Each keeps its value, so a new value changes no earlier work."""
 
-from __future__ import annotations
-
 import hmac
 import re
 from typing import Final

@@ -1,7 +1,5 @@
 """Decides which generated secrets of a deployment may be shown to those who may open its terminal."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from functools import cached_property
 

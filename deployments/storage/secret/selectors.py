@@ -1,7 +1,5 @@
 """Secrets that a person may see or use."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Stores secrets, finds their values for a start, and keeps what a log has to hide."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

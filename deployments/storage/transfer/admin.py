@@ -1,7 +1,5 @@
 """The admin pages of transfers, and of the backups of volumes."""
 
-from __future__ import annotations
-
 from django.contrib import admin
 
 from capabilities.admin import ReadOnlyAdmin

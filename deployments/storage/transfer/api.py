@@ -1,7 +1,5 @@
 """The REST resource of the copies of volumes."""
 
-from __future__ import annotations
-
 from typing import Any, ClassVar
 
 from django.db.models import QuerySet

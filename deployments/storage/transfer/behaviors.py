@@ -1,7 +1,5 @@
 """Behaviors that copy a volume, show how far copies are, and cancel one."""
 
-from __future__ import annotations
-
 from capabilities.people.naming import require_owner_in_name
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found

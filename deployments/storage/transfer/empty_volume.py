@@ -1,7 +1,5 @@
 """Creates an empty volume on a node of any site. For the node, that is a copy to which nothing is sent."""
 
-from __future__ import annotations
-
 import uuid
 from datetime import datetime
 

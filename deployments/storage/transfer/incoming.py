@@ -5,8 +5,6 @@ that one, which stays whole until then; `rename_pending_volume_folders` exchange
 one.
 """
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from typing import Final
 

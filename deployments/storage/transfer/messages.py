@@ -1,7 +1,5 @@
 """Requests and responses of the behaviors that copy volumes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from pydantic import Field

@@ -1,7 +1,5 @@
 """The volumes that a deployment takes along when it moves, and what keeps it from moving."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from capabilities.rules.refusal import Refusal

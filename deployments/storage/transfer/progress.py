@@ -1,7 +1,5 @@
 """The progress that the worker stores while it copies, and which transfers need work."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Transfers that a person may see."""
 
-from __future__ import annotations
-
 from django.db.models import QuerySet
 
 from capabilities.models import Identity

@@ -1,7 +1,5 @@
 """Transfers as rows: opened, finished, cancelled. A worker of the host node does the copying."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Behaviors of volumes: list them with their sizes, create or delete one, and say whose one is."""
 
-from __future__ import annotations
-
 from capabilities.limits.locks import hold_cache_lock
 from capabilities.people.naming import filter_by_owned_name, require_owner_in_name
 from capabilities.people.services import resolve_identity

@@ -1,7 +1,5 @@
 """Tells a person about the volumes of an ensemble before it starts: which exist, where, and which are new."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from difflib import get_close_matches

@@ -1,7 +1,5 @@
 """How much the volumes of one owner may still grow on a node of this site."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from capabilities.models import Identity

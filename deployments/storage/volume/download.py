@@ -1,7 +1,5 @@
 """The task that downloads into a volume. The command line and the page submit the same one."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Sequence
 from dataclasses import dataclass

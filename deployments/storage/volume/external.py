@@ -1,7 +1,5 @@
 """Refuses work whose `external` volume does not exist. An empty one in its place would look like lost data."""
 
-from __future__ import annotations
-
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal

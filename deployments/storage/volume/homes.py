@@ -5,8 +5,6 @@ in the ensemble and `failure_recovery: redeploy` take it away from them, and the
 With `failure_recovery: restore` it leaves a lost node if backups can take the place of its volumes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final

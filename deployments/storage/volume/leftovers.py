@@ -1,7 +1,5 @@
 """The volumes of a deployment that is deleted with them, and why some of them stay."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Requests and responses of the behaviors of volumes."""
 
-from __future__ import annotations
-
 from pydantic import Field
 
 from deployments.rules.browsing import PATH_MAX, FileWork, SyncWork

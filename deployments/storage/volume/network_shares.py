@@ -3,8 +3,6 @@
 Earlier releases put a local volume in their place. Work that has such a volume keeps it, because its data is there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from capabilities.rules.refusal import Refusal

@@ -1,7 +1,5 @@
 """The deletion of a volume, on a node of this site or of another one."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from capabilities.models import Identity

@@ -1,7 +1,5 @@
 """Volumes that a person may see, and the deployments that mount them."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ names under which the data of a volume may exist. If an earlier deployment of th
 same place, the new one uses that volume again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The ticket for work on the files of a volume."""
 
-from __future__ import annotations
-
 from deployments.access.exec.services import create_exec_session
 from deployments.access.worker_interfaces import ExecCommand
 from deployments.storage.volume.messages import VolumeFilesResponse

@@ -4,8 +4,6 @@ Such a volume belongs to an allocation's name in the deployments of one owner an
 Deployments of one name that run at the same time get one each. Like any volume, it stays until somebody deletes it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

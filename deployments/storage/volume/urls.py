@@ -1,7 +1,5 @@
 """Pages of volumes."""
 
-from __future__ import annotations
-
 from django.urls import path
 
 from deployments.pages.volumes.views import volume_download, volume_new, volume_upload

@@ -1,7 +1,5 @@
 """Pages of volumes: the list, one volume with what mounts it, its deletion, and whose it is."""
 
-from __future__ import annotations
-
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
 from django.db.models import Sum

@@ -1,7 +1,5 @@
 """`answers` writes the types of the answers that the command line reads."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.core.management.base import BaseCommand

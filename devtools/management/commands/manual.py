@@ -1,7 +1,5 @@
 """`manual` writes the generated files of `docs/`, and the upgrade steps in the changelog."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

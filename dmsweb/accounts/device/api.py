@@ -1,7 +1,5 @@
 """The two REST endpoints with which a command line logs in. Callers have no account yet."""
 
-from __future__ import annotations
-
 from django.urls import reverse
 from drf_spectacular.utils import extend_schema
 from rest_framework import serializers

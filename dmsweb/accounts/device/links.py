@@ -1,7 +1,5 @@
 """The link with which a client logs in to this site."""
 
-from __future__ import annotations
-
 from django.http import HttpRequest
 
 from node.peers.rules.addresses import append_certificate_pin

@@ -4,8 +4,6 @@ The command line sends the hash of a secret and gets the code. Once a person has
 secret for the API token. So neither a link nor a page contains the token.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 import secrets

@@ -1,7 +1,5 @@
 """The page on which a person lets a command line act for them."""
 
-from __future__ import annotations
-
 from django.contrib.auth.decorators import login_required
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import render

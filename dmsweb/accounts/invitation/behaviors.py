@@ -1,7 +1,5 @@
 """Behaviors for invitations of people."""
 
-from __future__ import annotations
-
 from pydantic import Field
 
 from capabilities.rules.product import DMS

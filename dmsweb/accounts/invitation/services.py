@@ -1,7 +1,5 @@
 """Invitations of people: single-use links that create an account. Only people who may give the role can invite."""
 
-from __future__ import annotations
-
 import secrets
 from datetime import timedelta
 

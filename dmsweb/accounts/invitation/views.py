@@ -1,7 +1,5 @@
 """The page on which an invited person creates an account, with a password or through an identity provider."""
 
-from __future__ import annotations
-
 from http import HTTPStatus
 
 from allauth.core.ratelimit import consume

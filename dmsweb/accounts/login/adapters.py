@@ -1,7 +1,5 @@
 """This site's rules for django-allauth: sign-up by invitation only, and encrypted second factors."""
 
-from __future__ import annotations
-
 from copy import copy
 from typing import Any
 from urllib.parse import urljoin, urlsplit

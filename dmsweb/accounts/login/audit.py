@@ -3,8 +3,6 @@
 The signals of django-allauth cause them. An entry names what changed, but contains no secret.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from allauth.account import signals as account

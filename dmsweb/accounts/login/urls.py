@@ -4,8 +4,6 @@ Only pages that this site offers have a route. `checks_password` marks the views
 `password/gate.py` limits.
 """
 
-from __future__ import annotations
-
 from allauth.account import views as account
 from django.urls import URLPattern, URLResolver, include, path, re_path
 

@@ -1,7 +1,5 @@
 """Pages to log in, and to manage one's own password, second factors and logins."""
 
-from __future__ import annotations
-
 from http import HTTPStatus
 from typing import Any
 

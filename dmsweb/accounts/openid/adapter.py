@@ -1,7 +1,5 @@
 """django-allauth's OpenID Connect with stricter checks, and the messages for failed logins."""
 
-from __future__ import annotations
-
 import logging
 from http import HTTPStatus
 from typing import Any

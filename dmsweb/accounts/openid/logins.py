@@ -1,7 +1,5 @@
 """Sets role and teams after a login through the identity provider, and ends the login when the provider says so."""
 
-from __future__ import annotations
-
 import logging
 from datetime import timedelta
 from typing import Any

@@ -3,8 +3,6 @@
 https://openid.net/specs/openid-connect-backchannel-1_0.html
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -1,7 +1,5 @@
 """The site's identity provider: that of the environment, or else the stored one."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from allauth.socialaccount.models import SocialApp

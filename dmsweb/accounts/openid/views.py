@@ -1,7 +1,5 @@
 """The pages that send a person to the identity provider, and receive them back."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from urllib.parse import urlsplit
 

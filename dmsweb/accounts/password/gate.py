@@ -10,8 +10,6 @@ It takes seconds to recognise those addresses. So while the gate refuses many at
 sooner than a person would is refused at once, and its attempt that still waits is dropped before it costs a hash.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -7,8 +7,6 @@ stops all others. Attempts beyond the queue are refused. `gate.py` decides earli
 get here.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import queue
@@ -72,7 +70,7 @@ class HashProcess:
         for _ in range(2):
             try:
                 return self._send_request_once(request, deadline)
-            except (HelperExitedError, BrokenPipeError):
+            except HelperExitedError, BrokenPipeError:
                 # The process had no work and ended just before this request.
                 self.kill()
         raise RuntimeError("the process that hashes passwords ends at once; see the log of the web process")
@@ -143,7 +141,7 @@ def run_hash_request(request: dict[str, object]) -> Any:
             return helper.send_request(request, deadline)
         finally:
             _get_helper_pool().put(helper)
-    except (queue.Empty, TimeoutError):
+    except queue.Empty, TimeoutError:
         raise build_too_many_logins_refusal() from None
     finally:
         _queue_slots.release()

@@ -5,8 +5,6 @@ which it ends, and its nice value. It reads one JSON object a line, `{"secret", 
 "salt", "passes", "memory_kib"}` to hash, and answers each with one line.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import select

@@ -1,7 +1,5 @@
 """Answers with status 429 while too many passwords are being checked."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache, wraps
 from typing import TypeVar
@@ -18,7 +16,7 @@ from dmsweb.middleware import POLICY
 View = TypeVar("View", bound=Callable[..., object])
 
 
-def checks_password(view: View) -> View:
+def checks_password[View: Callable[..., object]](view: View) -> View:
     """Mark a view whose POST checks or sets a password, so that `checks` finds its path."""
 
     @wraps(view)

@@ -1,7 +1,5 @@
 """Behaviors for API tokens. People manage their own, and roots of the node those of any account."""
 
-from __future__ import annotations
-
 from pydantic import Field
 
 from capabilities.rules.refusal import Refusal

@@ -1,7 +1,5 @@
 """The credentials that were created with an API token. They end when it is revoked."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """API tokens: they give a program some or all rights of a person. Their text is shown once and stored as a hash."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import timedelta
 from hmac import compare_digest

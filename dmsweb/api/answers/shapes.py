@@ -1,7 +1,5 @@
 """Puts the shapes of answers into the OpenAPI document, each once under its name."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from copy import deepcopy
 from inspect import cleandoc

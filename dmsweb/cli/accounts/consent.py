@@ -1,7 +1,5 @@
 """`own-machines` and `accept-site`, and the option that keeps one deployment on this site."""
 
-from __future__ import annotations
-
 import click
 
 from dmsweb.cli.common.output import Output

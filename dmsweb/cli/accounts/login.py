@@ -1,7 +1,5 @@
 """`login` and `logout`: let every verb work against a site on another machine."""
 
-from __future__ import annotations
-
 import hashlib
 import platform
 import secrets

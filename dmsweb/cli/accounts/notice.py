@@ -1,7 +1,5 @@
 """`notice`: lists a person's notices, and manages the channels through which they arrive."""
 
-from __future__ import annotations
-
 import sys
 import time
 from typing import Final

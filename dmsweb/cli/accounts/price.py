@@ -1,7 +1,5 @@
 """`ask-above`, and the question that commands ask above this amount before they deploy."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 

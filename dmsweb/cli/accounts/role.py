@@ -1,7 +1,5 @@
 """`roles`: manages roles, which are named sets of capabilities. These verbs need no running site."""
 
-from __future__ import annotations
-
 import click
 
 from dmsweb.cli.accounts.user import invoke_local_or_remote

@@ -1,7 +1,5 @@
 """`team`: manages organisations, their teams and members. These verbs need no running site."""
 
-from __future__ import annotations
-
 import click
 
 from capabilities.rules.product import DMS

@@ -5,8 +5,6 @@ Passwords and login links are written directly to the site's database, because w
 already. The verbs note them in the audit log.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterable, Mapping

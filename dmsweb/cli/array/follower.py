@@ -1,7 +1,5 @@
 """Submits an array, follows it to its end, and says how it went."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 import time
@@ -77,7 +75,7 @@ def follow_new_array(
     follower = ArrayFollower(session, array["ID"], folder, is_script)
     try:
         code = _follow_or_cancel(follower, timeout_s)
-    except (KeyboardInterrupt, Refusal):
+    except KeyboardInterrupt, Refusal:
         session.output.log(
             "the array may not have ended; to attach and download the results: "
             f"{DMS} deployments array wait {array['ID'][:8]} --into {shlex.quote(str(folder.absolute()))}"

@@ -1,7 +1,5 @@
 """The options with which `run` and `deploy` make an array, or wait for other work."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

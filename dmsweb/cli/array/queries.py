@@ -1,7 +1,5 @@
 """The tables of arrays and of their tasks."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """`array`: the arrays that `run --array` and `deploy --array` have made."""
 
-from __future__ import annotations
-
 from itertools import islice
 from pathlib import Path
 

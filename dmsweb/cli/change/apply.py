@@ -1,7 +1,5 @@
 """`apply`: creates a deployment, or makes its next version."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import click

@@ -1,7 +1,5 @@
 """Prints the difference between two versions, and the plan of a change."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from deployments.statements.groups import format_subject

@@ -1,7 +1,5 @@
 """`hook`: the secret address that applies a deployment again."""
 
-from __future__ import annotations
-
 import click
 
 from capabilities.rules.product import DMS

@@ -1,7 +1,5 @@
 """`move`: takes a deployment with its volumes to another machine."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from typing import Final

@@ -1,7 +1,5 @@
 """`resize`: other limits for a job, without a file."""
 
-from __future__ import annotations
-
 import click
 
 from capabilities.rules.product import DMS

@@ -1,7 +1,5 @@
 """`scale`: other numbers of copies for the services of a deployment."""
 
-from __future__ import annotations
-
 import re
 
 import click

@@ -1,7 +1,5 @@
 """Applies a change after it has shown its plan, and follows its update until that ends or pauses."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import wraps

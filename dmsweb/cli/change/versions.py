@@ -1,7 +1,5 @@
 """`history`, `rollback` and `promote`, and the part of `cancel` that goes back."""
 
-from __future__ import annotations
-
 import click
 
 from capabilities.rules.product import DMS

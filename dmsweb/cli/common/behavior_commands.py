@@ -9,8 +9,6 @@
 Each further keyword is a member of the request, with the parameter of the verb that fills it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from inspect import signature
 from typing import Any

@@ -1,7 +1,5 @@
 """Tells the words of a verb from those of the command that it runs, as in `run --rm IMAGE ls -l`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Names of deployments for the completion in a shell. It is quick and says nothing, also when no site runs."""
 
-from __future__ import annotations
-
 import click
 
 from capabilities.rules.refusal import Refusal
@@ -23,7 +21,7 @@ def complete_deployment_names(ctx: click.Context, param: click.Parameter, incomp
         rows: list[answers.Deployment] = session.client.send(
             "GET", "/deployments/", params={"limit": MAX_COMPLETIONS, "search": word}, timeout_s=TIMEOUT_S
         )["items"]
-    except (Refusal, OSError, ValueError):
+    except Refusal, OSError, ValueError:
         return []
     names = [row["name"] for row in rows] + [f"{row['owner_name']}/{row['name']}" for row in rows if slash]
     return [name for name in dict.fromkeys(names) if name.startswith(incomplete)]

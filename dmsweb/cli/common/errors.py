@@ -1,7 +1,5 @@
 """Turns unexpected errors of a verb into refusals that say what to do."""
 
-from __future__ import annotations
-
 import traceback
 
 from capabilities.rules.database_faults import find_database_refusal

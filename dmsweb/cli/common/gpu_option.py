@@ -1,7 +1,5 @@
 """The type of the option `--gpu`."""
 
-from __future__ import annotations
-
 import click
 
 from deployments.spec.ensemble.text.gpu_shorthand import format_gpus, parse_gpus

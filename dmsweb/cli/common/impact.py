@@ -3,8 +3,6 @@
 A script gets the warning and goes on, unless data would be lost: that takes --yes.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, TypeVar
@@ -57,7 +55,9 @@ def confirm_warnings(session: Session, warnings: Sequence[str], *, deletes: bool
         confirm(session, "Continue?", code=AFFECTS_WORK)
 
 
-def run_confirmed(session: Session, attempt: Callable[[bool], tuple[Result, Sequence[str]]]) -> Result:
+def run_confirmed[Result](
+    session: Session, attempt: Callable[[bool], tuple[Result, Sequence[str]]]
+) -> Result:
     """Run a command. `attempt` gets whether to ask first, and returns the result with the warnings."""
     accepted: list[str] = []
     try:
@@ -73,7 +73,7 @@ def run_confirmed(session: Session, attempt: Callable[[bool], tuple[Result, Sequ
     return result
 
 
-def change_confirmed(
+def change_confirmed[Result](
     session: Session, path: str, change: Callable[[], Result], *, ask: bool = True
 ) -> Result:
     """Like `run_confirmed`, for a command that writes to the database itself what the behavior `path` would."""

@@ -1,7 +1,5 @@
 """Fits a list into a width, with one line for each entry."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import UTC, datetime
 

@@ -1,7 +1,5 @@
 """Looks up a name that `machines` prints, for the commands that need its DID on this computer."""
 
-from __future__ import annotations
-
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.session import Session

@@ -1,7 +1,5 @@
 """The option `--on`, which becomes the field `On` of a request."""
 
-from __future__ import annotations
-
 import click
 
 

@@ -1,7 +1,5 @@
 """Types of option values: finite numbers, and durations such as 10m."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Any, TypeVar

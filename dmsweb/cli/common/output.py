@@ -1,7 +1,5 @@
 """Output of the command line: JSON, text, tables, and logs without harmful control sequences."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

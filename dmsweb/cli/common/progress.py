@@ -1,7 +1,5 @@
 """How far a transfer is: on one line of a terminal that changes, elsewhere as a message every ten seconds."""
 
-from __future__ import annotations
-
 import sys
 import threading
 import time

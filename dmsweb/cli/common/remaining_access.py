@@ -1,7 +1,5 @@
 """The ways that stay open after a right was taken, as lines for people."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from dmsweb.cli.common.output import Output

@@ -1,7 +1,5 @@
 """The option `--reset`, which removes the placement or a limit that an earlier command has set."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

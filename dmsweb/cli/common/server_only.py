@@ -1,7 +1,5 @@
 """Refuses commands that need a site on this machine, if the machine or the installed package cannot run one."""
 
-from __future__ import annotations
-
 import sys
 from typing import NoReturn
 

@@ -9,8 +9,6 @@
 stand before or after the verb.
 """
 
-from __future__ import annotations
-
 import codecs
 import functools
 import os

@@ -1,7 +1,5 @@
 """Signs envelopes in the command line, with a key from the keystore or on a hardware wallet."""
 
-from __future__ import annotations
-
 import json
 import secrets
 import time

@@ -1,7 +1,5 @@
 """Reads the text files that people name on the command line."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

@@ -1,7 +1,5 @@
 """`budget`: shows and limits what people and teams spend on other sites."""
 
-from __future__ import annotations
-
 import click
 
 from deployments.billing.cost.rules.lines import format_money_amounts

@@ -1,7 +1,5 @@
 """`contract`: proposes, accepts, lists and ends contracts with other sites."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """`costs`: shows what sites owe each other, and signs, pays and verifies statements."""
 
-from __future__ import annotations
-
 import json
 from typing import Final
 

@@ -1,7 +1,5 @@
 """`compare`: prints runs side by side, and downloads the results of the best one."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from collections.abc import Iterator, Sequence

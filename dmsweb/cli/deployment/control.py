@@ -1,7 +1,5 @@
 """`cancel`, `stop`, `start`, `restart`, `delete` and `prune`: control deployments, delete ended ones."""
 
-from __future__ import annotations
-
 import shlex
 import time
 from dataclasses import replace

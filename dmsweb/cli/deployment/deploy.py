@@ -1,7 +1,5 @@
 """`deploy`: submits an ensemble to the site."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import click

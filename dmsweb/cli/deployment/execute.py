@@ -1,7 +1,5 @@
 """`exec`: runs a command inside an allocation as if it were local, with a terminal, pipes and its exit code."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys
@@ -180,7 +178,7 @@ def get_window_size() -> tuple[int, int]:
     for stream in (sys.stdout, sys.stdin, sys.stderr):
         try:
             size = os.get_terminal_size(stream.fileno())
-        except (OSError, ValueError):
+        except OSError, ValueError:
             continue
         if size.lines and size.columns:
             return min(size.lines, 1_000), min(size.columns, 1_000)

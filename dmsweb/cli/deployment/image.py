@@ -1,7 +1,5 @@
 """`image`: lists container images with their sizes, pulls one in advance, and deletes one."""
 
-from __future__ import annotations
-
 import time
 
 import click

@@ -1,7 +1,5 @@
 """The lines of `show` about a job's code and results, and about what it uses."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 

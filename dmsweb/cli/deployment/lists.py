@@ -1,7 +1,5 @@
 """`get`: lists deployments, allocations, nodes, bids and events."""
 
-from __future__ import annotations
-
 import sys
 import textwrap
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Explains a failed pull of an image that only this computer, or another machine of the site, has."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import subprocess
@@ -66,6 +64,6 @@ def _is_on_local_engine(image: str) -> bool:
             timeout=INSPECT_TIMEOUT_S,
             check=True,
         )
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return False
     return True

@@ -1,7 +1,5 @@
 """The metrics of a job, as `show` prints them."""
 
-from __future__ import annotations
-
 from dmsweb.cli.common.output import Output, build_table
 from dmsweb.client import answers
 

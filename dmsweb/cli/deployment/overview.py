@@ -1,7 +1,5 @@
 """The list of deployments, which `ps`, `ls` and `get deployments` print."""
 
-from __future__ import annotations
-
 import click
 
 from capabilities.rules.product import DMS

@@ -1,7 +1,5 @@
 """The part of `show` that says where a job ran, and why it waited."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from dmsweb.cli.common.output import Output, build_table, format_timestamp

@@ -1,7 +1,5 @@
 """`plan` and `drain`: show what the engine would do, and stop a node from taking new work."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from typing import cast

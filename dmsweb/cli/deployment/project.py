@@ -1,7 +1,5 @@
 """Finds the deployment that a verb means: the one that is named, else the compose project of this folder."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """`ps`: lists what runs, or the services of a deployment. Other verbs find the copies of a service here."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """`share`: the people and the team who may see, use or manage a deployment."""
 
-from __future__ import annotations
-
 import click
 
 from dmsweb.cli.common.completion import complete_deployment_names

@@ -1,7 +1,5 @@
 """`show`: prints one deployment with its allocations, events and parts on other sites."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from contextlib import suppress

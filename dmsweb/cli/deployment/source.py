@@ -1,7 +1,5 @@
 """The input of `deploy` and `plan`: an ensemble, or compose files, which are converted on the fly."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from typing import Any

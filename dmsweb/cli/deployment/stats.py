@@ -1,7 +1,5 @@
 """`stats`: shows the resource use of running allocations, once or with every new sample."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 import time

@@ -5,8 +5,6 @@ It sends input only as fast as the site accepts it: if the command reads nothing
 still handles Ctrl-C.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

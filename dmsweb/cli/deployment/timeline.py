@@ -1,7 +1,5 @@
 """Words the timeline of a job for `show`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from capabilities.rules.statements import Statement, load_statement, register_statements

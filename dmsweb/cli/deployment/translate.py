@@ -1,7 +1,5 @@
 """`translate`: converts a compose file to an ensemble. This verb needs no site and no Django."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

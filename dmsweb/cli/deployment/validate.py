@@ -1,7 +1,5 @@
 """`validate`: checks an ensemble or compose files. This verb needs no site and no Django."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import click

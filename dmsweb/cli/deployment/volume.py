@@ -1,7 +1,5 @@
 """`volumes`: lists volumes with their sizes, shows, copies or deletes one, and says whose one is."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

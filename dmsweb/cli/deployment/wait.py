@@ -1,7 +1,5 @@
 """`deployments wait`: waits for the end of deployments, and can attach to a job as `run` does."""
 
-from __future__ import annotations
-
 import time
 from typing import TypedDict
 

@@ -1,7 +1,5 @@
 """Waits until a deployment is up or has ended, or until its services have failed too often, and shows its steps."""
 
-from __future__ import annotations
-
 import shlex
 import time
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """`compose`: the verbs of Docker Compose. They are the other verbs, with the project as their deployment."""
 
-from __future__ import annotations
-
 from functools import cache
 from pathlib import Path
 from typing import Any

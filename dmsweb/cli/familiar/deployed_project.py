@@ -1,7 +1,5 @@
 """Reads what `compose up` and `compose run` need of the deployment that the project has already."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Answers to the verbs and options of other tools that this command line lacks. Each names what does that here."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from difflib import get_close_matches
 

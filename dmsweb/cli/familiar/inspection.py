@@ -1,7 +1,5 @@
 """`compose config`, `port` and `top`: the verbs of Compose that only look."""
 
-from __future__ import annotations
-
 import click
 
 from capabilities.rules.product import DMS

@@ -1,7 +1,5 @@
 """Reads the project for `compose up`: the services that it names, their numbers of copies, and the text for that."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Self

@@ -1,7 +1,5 @@
 """`compose up`: makes the project, or some of its services, what its files say, and follows it if asked."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from threading import Event

@@ -1,7 +1,5 @@
 """`inspect`, `version` and `help`."""
 
-from __future__ import annotations
-
 import click
 
 from capabilities.rules.version import get_release_version

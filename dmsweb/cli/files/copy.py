@@ -1,7 +1,5 @@
 """`cp`: copies files from or to an allocation, as `docker cp` does with a container."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Iterator
@@ -123,7 +121,7 @@ def _download(session: Session, deployment: str, path: str, target: str) -> int:
                 totals, left_out = _receive_archive(
                     session, job, operation.open_output(), path, target, on_progress
                 )
-        except (FileOperationError, InvalidArchiveError):
+        except FileOperationError, InvalidArchiveError:
             if operation.ended:  # the other side says why the archive ends early
                 operation.finish()
             raise

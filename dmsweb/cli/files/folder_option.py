@@ -1,7 +1,5 @@
 """The type of the option `--upload`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

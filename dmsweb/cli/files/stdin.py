@@ -1,7 +1,5 @@
 """The standard input of `run`: whether there is any, and its way to the command while that runs."""
 
-from __future__ import annotations
-
 import os
 import select
 import stat

@@ -1,7 +1,5 @@
 """Adds `backup`, `backups` and `restore` to the verbs of `volumes`."""
 
-from __future__ import annotations
-
 import time
 from typing import Final
 

@@ -3,8 +3,6 @@
 A verb's module is imported only when the verb runs, so that `--help` and each verb start fast.
 """
 
-from __future__ import annotations
-
 import importlib
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The table of verbs, the nouns that gather them, and those that `--help` teaches."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

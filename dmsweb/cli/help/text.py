@@ -1,7 +1,5 @@
 """Writes the help of a command: its examples first, then what it does, and its options in groups."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from collections.abc import Iterator

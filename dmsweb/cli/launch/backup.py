@@ -1,7 +1,5 @@
 """`backup` and `restore`: save a whole site as one file, and restore it. `backup` works while the site runs."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from datetime import UTC

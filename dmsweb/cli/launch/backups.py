@@ -1,7 +1,5 @@
 """`backups`: sets up the site's regular backups, begins one, proves them, and shows how they stand."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -1,7 +1,5 @@
 """`completion`: prints the script with which a shell completes verbs, options and names of deployments."""
 
-from __future__ import annotations
-
 import click
 from click.shell_completion import get_completion_class
 

@@ -1,7 +1,5 @@
 """`demo`: starts a site, runs an example ensemble on it, and shows the way to the dashboard."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal
@@ -239,7 +237,7 @@ def _parse_forwarded_refusal(stdout: str, command: str) -> Refusal:
     try:
         document = json.loads(stdout)
         code = str(document["type"]).rpartition(":")[2]
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return Refusal("failed", f"{command} failed", hint="the lines above give the reason")
     detail = f"{command} failed: {document.get('detail', '')}"
     return Refusal(code, detail, hint=str(document.get("hint", "")))

@@ -1,7 +1,5 @@
 """The output of `site down` about the work that keeps running."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final

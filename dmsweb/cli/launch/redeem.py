@@ -1,7 +1,5 @@
 """Redeems the invitation of a worker node: exchanges a link for the addresses of the site's database and broker."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable

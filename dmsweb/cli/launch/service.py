@@ -1,7 +1,5 @@
 """`install`, `upgrade`, `uninstall` and `autostart`: the site, or a further machine of it, under systemd."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import IO, TypeVar
 
@@ -144,7 +142,7 @@ def autostart(session: Session, off: bool) -> None:
     session.show({"autostart": not off, "unit": home.autostart_unit.name}, message)
 
 
-def _run_install_step(work: Callable[[], Result]) -> Result:
+def _run_install_step[Result](work: Callable[[], Result]) -> Result:
     try:
         return work()
     except OSError as error:

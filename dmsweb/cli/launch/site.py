@@ -1,7 +1,5 @@
 """`up`, `down`, `status`, `doctor`, `test` and `bench`: verbs that concern the whole site."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """`testbed`: runs real sites in network namespaces of this machine, and cuts or slows the links between them."""
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

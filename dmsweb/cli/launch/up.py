@@ -1,7 +1,5 @@
 """The parts of `up`: starts a site, and shows its processes until it ends."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

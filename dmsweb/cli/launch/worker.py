@@ -1,7 +1,5 @@
 """`worker`: makes this machine a worker node of a site on another machine, or lets it leave that site."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess
@@ -175,7 +173,7 @@ def _leave_site(session: Session, home: Home) -> dict[str, Any]:
     )
     try:
         response: dict[str, Any] = json.loads(process.stdout.strip().splitlines()[-1])
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         raise Refusal("cannot_leave", process.stderr.strip()[-500:] or "no answer", status=500) from None
     if "fault" in response:
         raise Refusal(

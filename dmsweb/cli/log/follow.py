@@ -1,7 +1,5 @@
 """`logs --follow`: prints the logs of a deployment as they grow."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from deployments.access.logs.frames import NOTICE, TEXT

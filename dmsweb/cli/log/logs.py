@@ -1,7 +1,5 @@
 """`logs`: prints the logs of a deployment's services."""
 
-from __future__ import annotations
-
 from typing import Any
 from urllib.parse import quote
 

@@ -1,7 +1,5 @@
 """The logs of several instances as one, with a name before each line."""
 
-from __future__ import annotations
-
 import heapq
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """`allow`: the special permissions of workloads on a node, and who may use them."""
 
-from __future__ import annotations
-
 import click
 
 from capabilities.rules.product import DMS

@@ -1,7 +1,5 @@
 """`benchmark`, `capability` and `preferences`: what a node offers and accepts."""
 
-from __future__ import annotations
-
 import json
 import time
 from typing import Any

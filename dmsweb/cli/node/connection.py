@@ -1,7 +1,5 @@
 """`machines connection`, and the question of consent that `invite` and `join` ask once."""
 
-from __future__ import annotations
-
 import sys
 import textwrap
 

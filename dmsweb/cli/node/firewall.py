@@ -1,7 +1,5 @@
 """`firewall`: shows whether a node's firewall holds, and sets how far workloads reach."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import click

@@ -1,7 +1,5 @@
 """`hosts` and `hand-over`: the machines that can run the site, and which of them does."""
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 from dataclasses import replace

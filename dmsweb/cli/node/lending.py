@@ -1,7 +1,5 @@
 """`lending`: shows what runs here for other sites, and pauses that."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Mapping
 from datetime import datetime, time, timedelta

@@ -1,7 +1,5 @@
 """`logger`: how the node's processes log, and where they send log lines and traces."""
 
-from __future__ import annotations
-
 import click
 
 from dmsweb.cli.common.output import Output

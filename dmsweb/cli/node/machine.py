@@ -1,7 +1,5 @@
 """`onboard`, `offboard`, `resources` and `hardware`: what a machine has, offers and uses."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import click

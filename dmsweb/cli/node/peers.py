@@ -1,7 +1,5 @@
 """`peers`, `invite` and `join`: other sites, and how two sites come to trust each other."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """`machines`: lists the pool, as the page Machines does."""
 
-from __future__ import annotations
-
 import click
 
 from capabilities.rules.product import DMS

@@ -1,7 +1,5 @@
 """`queue`: shows who waits in which order and why, and sets weights."""
 
-from __future__ import annotations
-
 import click
 
 from dmsweb.cli.common.output import Output, build_table

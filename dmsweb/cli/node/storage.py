@@ -1,7 +1,5 @@
 """`storage`: shows where the site keeps its files, and moves them."""
 
-from __future__ import annotations
-
 import os
 import time
 from typing import Final

@@ -1,7 +1,5 @@
 """`template`: deploys a template, and manages those that a site takes from Git repositories."""
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 from typing import Final

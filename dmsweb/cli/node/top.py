@@ -1,7 +1,5 @@
 """`top`: shows who uses and holds which resources, at the moment or over a time."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`connect` and `disconnect`: this computer joins a deployment's private network with WireGuard, and leaves it."""
 
-from __future__ import annotations
-
 import os
 import re
 import socket

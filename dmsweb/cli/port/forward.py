@@ -1,7 +1,5 @@
 """`forward`: a port of an allocation as a port of this machine, over the site's own address."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -1,7 +1,5 @@
 """`open`: a service in the browser, on the site's own names or, where it has none, below this machine's localhost."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import webbrowser

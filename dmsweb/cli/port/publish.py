@@ -1,7 +1,5 @@
 """`publish`: who may open a service in a browser, and its own domain."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Final
 from urllib.parse import urlsplit

@@ -1,7 +1,5 @@
 """`subnet`: prints the private network of a deployment."""
 
-from __future__ import annotations
-
 import click
 
 from capabilities.rules.refusal import Refusal

@@ -1,7 +1,5 @@
 """`service-token`: creates, lists and revokes the tokens with which programs reach a private service."""
 
-from __future__ import annotations
-
 import click
 
 from capabilities.rules.product import DMS

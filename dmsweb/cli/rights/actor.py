@@ -5,8 +5,6 @@
 `broadcast` send them.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """`activity`: who invoked which behavior, and whether the log is unaltered."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict

@@ -5,8 +5,6 @@ remembers what the node has granted, so the holder of such a grant signs envelop
 token. The printed token lists are for messages that come through other nodes, and for anchoring in other contexts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast

@@ -1,7 +1,5 @@
 """`cap check` and `cap inspect`: whether a DID may invoke a behavior and why, and what a token says."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from typing import cast

@@ -1,7 +1,5 @@
 """`cap grant`, `cap delegate`, `cap revoke`, `cap waive` and `cap renew`."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta

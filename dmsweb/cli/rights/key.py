@@ -1,7 +1,5 @@
 """`key`: the keys in a site's keystore and on hardware wallets. These verbs need no running site and no Django."""
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import nullcontext

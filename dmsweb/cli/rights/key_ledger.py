@@ -1,7 +1,5 @@
 """`key ledger-alias`: names for the accounts of a hardware wallet; and access to the wallet's keys."""
 
-from __future__ import annotations
-
 import click
 
 from capabilities.key.rules import wallet_accounts

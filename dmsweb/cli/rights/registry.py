@@ -1,7 +1,5 @@
 """`registry`: logins for private images, kept as secrets. Deployments use them without naming them."""
 
-from __future__ import annotations
-
 import sys
 
 import click

@@ -1,7 +1,5 @@
 """`secrets`: stores values that containers get at their start, lists their names and users, and deletes them."""
 
-from __future__ import annotations
-
 import base64
 import sys
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Passes the output of the command of `run` on to our own standard output and standard error."""
 
-from __future__ import annotations
-
 import base64
 import errno
 import os

@@ -1,7 +1,5 @@
 """The ways of `docker run` that `run` reads: -it, a command without `--`, and sizes such as 512m."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """`run --service`: submits a command that runs as a service of a deployment would."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 

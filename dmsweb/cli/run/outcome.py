@@ -1,7 +1,5 @@
 """Explains how the job of `run` has ended, and derives the exit code."""
 
-from __future__ import annotations
-
 from capabilities.rules.product import DMS
 from deployments.rules.failures import Cause
 from deployments.rules.outcomes import Outcome

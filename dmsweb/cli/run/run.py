@@ -1,7 +1,5 @@
 """`run`: runs one command as a deployment without a file, prints its log and exits with its exit code."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

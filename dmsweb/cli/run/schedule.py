@@ -1,7 +1,5 @@
 """`schedules`, and the submission of a new one."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import click

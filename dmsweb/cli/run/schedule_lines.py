@@ -1,7 +1,5 @@
 """Prints schedules. `ps` does that, too, so this module loads no reader of ensembles."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 from typing import Final

@@ -1,7 +1,5 @@
 """The options of `run` that only a script has."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import wraps
 from typing import Any

@@ -1,7 +1,5 @@
 """Tells a person at a terminal where `run` runs, and what happens until its command starts."""
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

@@ -1,7 +1,5 @@
 """The part of `run` after the submission: it prints the job's id, or follows the job to its end."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The options with which `run` and `deploy` make a schedule."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import wraps
 from typing import Any

@@ -1,7 +1,5 @@
 """Follows the job of `run` to its end, with its input, output and results. `wait --attach` does that, too."""
 
-from __future__ import annotations
-
 import math
 import os
 import signal

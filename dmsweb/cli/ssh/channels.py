@@ -1,7 +1,5 @@
 """The channels of an SSH connection. Each is a terminal of the site, or a connection that the container makes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator, Coroutine, Mapping

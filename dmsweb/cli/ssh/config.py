@@ -3,8 +3,6 @@
 The block has no name of a deployment, so it never has to change. The host key and `handover` lie beside it.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -3,8 +3,6 @@
 It asks for no key: only that `ssh` can reach it, and the site checks the login for each channel.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import threading

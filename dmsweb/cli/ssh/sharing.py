@@ -7,8 +7,6 @@ messages of the ProxyCommand would be discarded.
 When in doubt, the server stops listening. The next `ssh` then starts another, which reports what is wrong.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket
@@ -118,7 +116,7 @@ class SharedServer:
         listener.settimeout(max(wait_s, 0))
         try:
             link, _ = listener.accept()
-        except (TimeoutError, BlockingIOError):
+        except TimeoutError, BlockingIOError:
             return self._is_usable() and self._check_target()
         with link:
             if not (self._is_usable() and (self._plain_name or self._check_target())):

@@ -1,7 +1,5 @@
 """A command in an allocation, for a program with an event loop (see docs/development/protocols.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

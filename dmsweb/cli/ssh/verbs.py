@@ -1,7 +1,5 @@
 """`ssh` and `ssh-config`: OpenSSH's programs, and the editors that use them, reach a deployment."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """`vm image`: keeps disk images for virtual machines under names, lists them and deletes them."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`vm`: starts a virtual machine without an ensemble, lists them, and presses their power buttons."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

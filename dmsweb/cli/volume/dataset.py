@@ -1,7 +1,5 @@
 """The verbs of `volumes` that publish, list and withdraw datasets."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from functools import wraps

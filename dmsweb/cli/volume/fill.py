@@ -1,7 +1,5 @@
 """`volumes fill`: a task that downloads into a volume, on the machine that has it."""
 
-from __future__ import annotations
-
 import os
 
 import click

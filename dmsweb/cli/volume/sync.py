@@ -1,7 +1,5 @@
 """`volumes create` and `volumes sync`: bring a folder into a volume and back, without a container."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Final

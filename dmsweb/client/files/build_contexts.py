@@ -1,7 +1,5 @@
 """Puts the digests of the folders from which images are built into the text of an ensemble."""
 
-from __future__ import annotations
-
 import json
 import posixpath
 from collections.abc import Callable, Iterator

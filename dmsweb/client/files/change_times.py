@@ -3,8 +3,6 @@
 No program can set that time, so it also reveals an edit that keeps the size and the modification time.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import signal

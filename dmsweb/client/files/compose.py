@@ -1,7 +1,5 @@
 """The one reader of a compose project on this machine: which files, variables and profiles count, and what they say."""
 
-from __future__ import annotations
-
 import os
 import stat
 import sys
@@ -201,7 +199,7 @@ def make_text_reader(folder: Path) -> TextFileReader:
         try:
             data = read(name)
             return None if data is None or len(data) > NUMBERS.ensemble_max_bytes else data.decode("utf-8")
-        except (Refusal, UnicodeDecodeError):
+        except Refusal, UnicodeDecodeError:
             return None  # the file travels in parts, or the translation says that it cannot
 
     return read_text
@@ -214,7 +212,7 @@ def make_bytes_reader(folder: Path) -> Callable[[str], bytes | None]:
         try:
             path = folder / Path(name).expanduser()
             mode = path.stat().st_mode
-        except (OSError, ValueError, RuntimeError):
+        except OSError, ValueError, RuntimeError:
             return None
         if stat.S_ISFIFO(mode):
             detail = f"{name} is a named pipe, and reading it might never end"

@@ -1,7 +1,5 @@
 """Reads and checks an ensemble on this machine. This needs no site and no Django."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Work on files of an allocation or a volume, over the WebSocket of its ticket (see docs/development/protocols.md)."""
 
-from __future__ import annotations
-
 import json
 from collections import deque
 from contextlib import ExitStack

@@ -6,8 +6,6 @@ The file has names and hashes, but no content. It is replaced as a whole, and a 
 is true by itself, so it does not matter which of two uploads writes last.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Mapping, Set
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Reads the ignore files of this computer. One that cannot be read must not pass for an empty one."""
 
-from __future__ import annotations
-
 import os
 import stat
 from pathlib import Path
@@ -17,7 +15,7 @@ def read_ignore_file(path: Path) -> bytes | None:
             with path.open("rb") as file:
                 return file.read(GITIGNORE_MAX_BYTES + 1)
         problem = "it is no file"
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         if not os.path.lexists(path):
             return None
         problem = "it is a link that leads nowhere"

@@ -1,7 +1,5 @@
 """Lists a folder of this computer. The selection and the scan share the result, so each file is looked at once."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Git repositories in place of folders: the site fetches their files."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final

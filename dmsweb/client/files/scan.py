@@ -4,8 +4,6 @@ The list of entries is cut into sections, whose ends follow from the names. Each
 and its own shared chunks. So an edit changes one section, and the others come from the cache without being read.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterable, Iterator

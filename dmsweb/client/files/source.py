@@ -1,7 +1,5 @@
 """Reads what is to be deployed: an ensemble, or compose files, which are converted on the fly."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial

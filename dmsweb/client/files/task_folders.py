@@ -5,8 +5,6 @@
 A task's folder gets its name when it is whole, so a later call brings only what is missing.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import tempfile
@@ -118,7 +116,7 @@ class TaskFolders:
 def _read_task_record(place: Path) -> dict[str, Any]:
     try:
         record = json.loads((place / RECORD).read_bytes())
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return {}
     return record if isinstance(record, dict) else {}
 

@@ -1,7 +1,5 @@
 """Uploads files in chunks: only those that the site lacks, so it continues where an earlier upload ended."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """The files and folders of the caller's machine that travel with a deployment."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import sys

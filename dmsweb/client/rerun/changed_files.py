@@ -1,7 +1,5 @@
 """Compares the upload of a job with the folder from which `run` has sent it."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from itertools import count

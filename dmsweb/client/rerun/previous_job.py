@@ -1,7 +1,5 @@
 """Decides whether `run` makes a new job or continues the last one, and submits the ensemble accordingly."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

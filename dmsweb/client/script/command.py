@@ -1,7 +1,5 @@
 """Tells a script from an image by the first words of `run`."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

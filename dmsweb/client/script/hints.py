@@ -1,7 +1,5 @@
 """Explains the usual first failures of a script."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The disk of this computer, as `find_project` reads it."""
 
-from __future__ import annotations
-
 import stat
 from itertools import takewhile
 from pathlib import Path
@@ -19,7 +17,7 @@ class LocalTree:
         try:
             with (folder / name).open("rb") as file:
                 return decode_text_file(file.read(READ_MAX_BYTES), errors="replace") or "\n"
-        except (FileNotFoundError, NotADirectoryError, IsADirectoryError, ValueError):
+        except FileNotFoundError, NotADirectoryError, IsADirectoryError, ValueError:
             return ""
         except OSError as error:
             raise Refusal("unreadable_file", f"{folder / name}: {error.strerror}") from None

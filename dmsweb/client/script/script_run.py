@@ -1,7 +1,5 @@
 """Makes an ordinary task of a script: an image, an upload, a command, and the packages to install."""
 
-from __future__ import annotations
-
 import os
 import posixpath
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Finds a volume, or creates it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

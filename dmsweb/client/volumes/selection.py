@@ -1,7 +1,5 @@
 """The files that `volumes sync` leaves behind, and the links that lead nowhere without them."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Iterator, Sequence

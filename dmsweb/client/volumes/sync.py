@@ -1,7 +1,5 @@
 """Brings a folder into a volume and back, without a container."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager

@@ -1,7 +1,5 @@
 """Connects to the server that answered last, and keeps a former leader out of the database."""
 
-from __future__ import annotations
-
 from typing import Any, ClassVar
 
 import psycopg

@@ -4,8 +4,6 @@ A connection takes the gate for BEGIN, and for any statement outside a transacti
 the gate back after its transaction. Reads outside a transaction never wait. In-memory databases have no gate.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from collections.abc import Iterable, Iterator

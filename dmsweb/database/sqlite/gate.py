@@ -11,8 +11,6 @@ Processes share the time and not the number of writes. A process with short writ
 Both locks end with the process that holds them, so a killed writer blocks nobody.
 """
 
-from __future__ import annotations
-
 import fcntl
 import itertools
 import os

@@ -4,8 +4,6 @@ Standard library only. Each check takes at most a few seconds. Only the one of a
 network beyond this machine.
 """
 
-from __future__ import annotations
-
 from dmsweb.home import Home
 from dmsweb.launch.doctor import (
     containers,

@@ -1,7 +1,5 @@
 """Check of the site's backups."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Checks of the iroh endpoint, and of the connection to each pooled site."""
 
-from __future__ import annotations
-
 from capabilities.rules.product import DMS
 from dmsweb.client import answers
 from dmsweb.launch.doctor.check import CheckResult

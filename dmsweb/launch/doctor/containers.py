@@ -1,7 +1,5 @@
 """The container engine: DOCKER_HOST, Docker's sockets, Podman's compatible socket, group membership."""
 
-from __future__ import annotations
-
 import grp
 import json
 import os
@@ -236,7 +234,7 @@ def _send_request(path: str, target: str, document: Any = None) -> tuple[int, di
     head, _, text = content.partition(b"\r\n\r\n")
     try:
         status, response = int(head.split()[1]), json.loads(text)
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         raise OSError("the program behind the socket is not a container engine") from None
     return status, response if isinstance(response, dict) else {}
 
@@ -245,7 +243,7 @@ def _build_group_hint() -> str:
     person = pwd.getpwuid(os.getuid()).pw_name
     try:
         group = grp.getgrgid(Path(DEFAULT_SOCKET).stat().st_gid)
-    except (KeyError, OSError):
+    except KeyError, OSError:
         return "ask the owner of the socket for access"
     if person in group.gr_mem and group.gr_gid not in os.getgroups():
         return (

@@ -1,7 +1,5 @@
 """Check of the firewall. Only a node's worker can prove it, so this reads the answer of the running site."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

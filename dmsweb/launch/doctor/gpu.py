@@ -1,7 +1,5 @@
 """Check of GPUs: whether there is one, its driver answers, and containers can use it."""
 
-from __future__ import annotations
-
 import os
 import shutil
 

@@ -1,7 +1,5 @@
 """Checks of the machine itself: Python, Redis, disk, ports, memory, clock, proxy variables."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import platform
@@ -170,7 +168,7 @@ def check_clock() -> CheckResult:
         return CheckResult("clock", False, text, cost, "set the clock, e.g. with chrony or systemd-timesyncd")
     try:
         clock_state = ctypes.CDLL(None).adjtimex(ctypes.create_string_buffer(512))
-    except (OSError, AttributeError):
+    except OSError, AttributeError:
         clock_state = -1
     if clock_state == TIME_ERROR:
         return CheckResult(

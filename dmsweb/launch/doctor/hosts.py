@@ -1,7 +1,5 @@
 """Checks of a site with several hosts."""
 
-from __future__ import annotations
-
 from dmsweb.client import answers
 from dmsweb.launch.doctor.check import CheckResult
 

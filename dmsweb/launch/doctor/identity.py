@@ -1,7 +1,5 @@
 """Check of the identity provider, if one is configured."""
 
-from __future__ import annotations
-
 import json
 import os
 from urllib.error import URLError

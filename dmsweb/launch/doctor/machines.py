@@ -1,7 +1,5 @@
 """Check for the `vm` executor: whether this machine has what starts virtual machines."""
 
-from __future__ import annotations
-
 from dmsweb.launch.doctor.check import CheckResult
 
 COST = "virtual machines cannot run"

@@ -1,7 +1,5 @@
 """Check of the libp2p network."""
 
-from __future__ import annotations
-
 from capabilities.rules.product import ROOT
 from dmsweb.home import Home
 from dmsweb.launch import p2p_packages

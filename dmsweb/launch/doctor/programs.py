@@ -1,7 +1,5 @@
 """Check of the programs from which a node makes its firewall and the routers of private networks."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

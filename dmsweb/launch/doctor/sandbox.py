@@ -1,7 +1,5 @@
 """Checks for the `process` executor: user namespaces, and a sandbox with its limits."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

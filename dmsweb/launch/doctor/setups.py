@@ -3,8 +3,6 @@
 Each check returns None on other machines. `root` is the root of the file system.
 """
 
-from __future__ import annotations
-
 import os
 import pwd
 import re

@@ -1,7 +1,5 @@
 """Checks whether a desktop may suspend the machine while work runs."""
 
-from __future__ import annotations
-
 from capabilities.rules.product import DMS
 from dmsweb.home import Home
 from dmsweb.launch.doctor.check import CheckResult, find_command_error

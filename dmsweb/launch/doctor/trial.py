@@ -1,7 +1,5 @@
 """The checks that start real containers. They load the executor and take seconds, so only `doctor` imports them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from dmsweb.home import Home

@@ -1,7 +1,5 @@
 """Check of the steps that follow an upgrade. Each start of the site notes which apply (`dmsweb/setup/upgraded.py`)."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from dataclasses import dataclass

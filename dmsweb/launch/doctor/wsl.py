@@ -1,7 +1,5 @@
 """Checks what can be seen of a Windows PC from inside WSL2. `root` is the root of the file system."""
 
-from __future__ import annotations
-
 import configparser
 import re
 from contextlib import suppress

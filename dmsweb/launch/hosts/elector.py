@@ -6,8 +6,6 @@ lease.
 `node.hosts.rules.lease` has the rules.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import logging

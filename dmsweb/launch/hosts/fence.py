@@ -1,7 +1,5 @@
 """The process that fences a machine's executions while the machine has no role, and so no worker that would do it."""
 
-from __future__ import annotations
-
 import os
 import threading
 

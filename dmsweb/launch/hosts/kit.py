@@ -1,7 +1,5 @@
 """The kit of a new host: the site's key, its secret files and its variables."""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The file that says that a home belongs to a site with several hosts. Standard library only."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
@@ -39,7 +37,7 @@ def read(home: Home) -> Membership | None:
     """Return the membership of a home; None in a site with one host."""
     try:
         return Membership(**json.loads(get_membership_path(home).read_text()))
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
 
 

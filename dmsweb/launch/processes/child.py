@@ -6,8 +6,6 @@ States: waiting (not started yet), starting (runs, not ready), running, restarti
 stopped.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import json

@@ -5,8 +5,6 @@ supervisor's own child. It differs from one started by `python -m` in where its 
 line stays that of the loaded process, so it gets a name of its own, which `ps -e` and `top` show.
 """
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import json

@@ -1,7 +1,5 @@
 """Log files of the processes. Each process has `name.log` and one older file, `name.log.1`."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

@@ -4,8 +4,6 @@ Each holds a lock on a file of its own in run/members/, which describes it. The 
 process ends, also in another container with the same home. Standard library only.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

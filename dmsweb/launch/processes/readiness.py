@@ -4,8 +4,6 @@ A process makes progress if it is often found running, waiting for a processor o
 waits for something missing, such as a Redis, is found asleep even on a busy machine.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import ssl
@@ -40,7 +38,7 @@ class ReadinessProbe:
             if not self._request_sent:
                 self._send_request(self._link)
             head = self._link.recv(64)
-        except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
+        except BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError:
             return False
         except OSError:
             head = b""

@@ -1,7 +1,5 @@
 """The processes of a site, and the command and environment of each."""
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

@@ -3,8 +3,6 @@
 The process that holds the lock (flock on run/supervisor.lock) runs the site. The other files only describe it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import json
@@ -26,7 +24,7 @@ def read_json(path: Path) -> dict[str, Any]:
     """Return the document, or an empty one if the file is missing or damaged."""
     try:
         document = json.loads(path.read_text())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {}
     return document if isinstance(document, dict) else {}
 
@@ -85,7 +83,7 @@ def read_pss_bytes(pid: int) -> int:
             for line in lines:
                 if line.startswith("Pss:"):
                     return int(line.split()[1]) * 1024
-    except (OSError, ValueError):
+    except OSError, ValueError:
         pass
     return 0
 

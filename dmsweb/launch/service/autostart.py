@@ -3,8 +3,6 @@
 The command runs as that person, so that it sees their home and their variables. Only single steps use sudo.
 """
 
-from __future__ import annotations
-
 import os
 import pwd
 import re

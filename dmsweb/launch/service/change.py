@@ -9,8 +9,6 @@ When a site moves to PostgreSQL, the settings name the new database only after i
 killed can be repeated: until then the SQLite databases count.
 """
 
-from __future__ import annotations
-
 import shutil
 import signal
 from collections.abc import Callable, Iterator, Mapping, Sequence

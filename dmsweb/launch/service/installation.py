@@ -1,7 +1,5 @@
 """Installs the site, or a further machine of it, as a systemd service; brings it to another release; removes it."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil
@@ -279,7 +277,7 @@ def _create_login_link() -> str:
     completed = places.run_as_service_user(places.CURRENT / "bin" / "dms", "people", "login-link", "--json")
     try:
         return str(json.loads(completed.stdout)["login_url"])
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         return ""
 
 

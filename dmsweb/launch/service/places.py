@@ -1,7 +1,5 @@
 """The user and the places of a site that runs as a systemd service. Standard library only."""
 
-from __future__ import annotations
-
 import grp
 import os
 import pwd

@@ -1,7 +1,5 @@
 """The polkit rule that lets a site keep its machine awake. Without it, only a user who is logged in may do so."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

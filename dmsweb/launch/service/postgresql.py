@@ -1,7 +1,5 @@
 """The database of a site with several machines: a role and a database in the PostgreSQL of this machine."""
 
-from __future__ import annotations
-
 import errno
 import re
 import secrets

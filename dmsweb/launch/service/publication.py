@@ -8,8 +8,6 @@ root of a further machine notes that key when the machine joins. `python -m dmsw
 root before each start of a further machine's service.
 """
 
-from __future__ import annotations
-
 import hashlib
 import sys
 import sysconfig

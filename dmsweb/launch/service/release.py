@@ -6,8 +6,6 @@
 They belong to root, because root runs them, too. The service's user can only read them.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

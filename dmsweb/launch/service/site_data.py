@@ -9,8 +9,6 @@ It runs as the service's user. `save` and `load` need a stopped site.
     move FOLDER      copy all rows of the SQLite databases in FOLDER to the empty PostgreSQL of the site
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """The systemd unit of the service, and its start."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import time

@@ -1,7 +1,5 @@
 """The admin's list and page of allocations."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Cells that the main lists share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from django.contrib.admin.utils import quote

@@ -1,10 +1,8 @@
 """The base class of the four main admins: data for a whole list at once, and the parts of a row's page."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
 from django.contrib import admin
 from django.contrib.admin.utils import flatten_fieldsets, label_for_field
@@ -63,7 +61,7 @@ def build_related_table(
     return RelatedTable(title, labels, [render_row(row) for row in shown_rows], has_more, list_url)
 
 
-class DetailedAdmin(ReadOnlyAdmin, Generic[Details]):
+class DetailedAdmin[Details](ReadOnlyAdmin):
     """An admin whose columns need data that no foreign key leads to, so `list_select_related` cannot load it."""
 
     change_form_template = "admin/detail.html"

@@ -1,7 +1,5 @@
 """Filters that the main lists share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The first page of the admin panel: the main lists with their counts, the machines, and what runs."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

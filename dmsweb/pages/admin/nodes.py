@@ -1,7 +1,5 @@
 """The admin's list and page of nodes, with their used and free resources."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The admin's list and page of public ports, with who holds each."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """The admin's list and page of UCAN tokens, with their delegation chains."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass

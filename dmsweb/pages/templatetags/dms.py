@@ -1,7 +1,5 @@
 """Template tags and filters for all pages: states, times, sizes, ids, meters, icons."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping
 from datetime import datetime

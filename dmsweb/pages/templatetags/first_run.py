@@ -1,7 +1,5 @@
 """The tag with which a page asks whether to offer the first run."""
 
-from __future__ import annotations
-
 from django import template
 
 from capabilities.models import Identity

@@ -1,7 +1,5 @@
 """Tags of the admin panel: the number of rows in a table, and fields as people read them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """Template tags for the pages of one deployment, which have its `head`."""
 
-from __future__ import annotations
-
 from django import template
 
 from deployments.models import Allocation

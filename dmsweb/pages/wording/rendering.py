@@ -1,7 +1,5 @@
 """Draws a hint or a refusal, with names for DIDs and with links for commands."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Final

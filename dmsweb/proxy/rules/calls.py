@@ -1,7 +1,5 @@
 """Calls from the page of one service to another service: who calls, and the headers that browsers need (CORS)."""
 
-from __future__ import annotations
-
 import re
 
 from dmsweb.proxy.rules.headers import SAFE, Headers

@@ -1,7 +1,5 @@
 """Which headers pass between a browser and a service, and which requests other pages may cause."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Host names of services, such as `notebook.localhost:8765` and `notebook.apps.example.org`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from string import punctuation

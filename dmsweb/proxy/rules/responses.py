@@ -7,8 +7,6 @@ used again only after an answer that needed no mending.
 The usual parsers do not serve: h11 and llhttp refuse some of these answers, and do not tell which others they mended.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from enum import Enum, auto

@@ -5,8 +5,6 @@ every 10 s. One of code-server sends a dozen kinds of binary messages every 1 to
 poll is what a tab repeats.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Hashable
 from enum import Enum, auto

@@ -1,7 +1,5 @@
 """The base of the commands."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError

@@ -1,7 +1,5 @@
 """Behaviors that show and change how pooled sites connect to this one through home routers."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from pydantic import Field

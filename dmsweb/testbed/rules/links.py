@@ -4,8 +4,6 @@ A link is a pair of sites. A partition names its sides, such as `site1|site2,sit
 sides. Sites that it does not name keep all their links.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import combinations

@@ -5,8 +5,6 @@ found by name, and several test-beds on one machine do not collide. A test-bed o
 and its names begin with SEALED_PREFIX instead.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace

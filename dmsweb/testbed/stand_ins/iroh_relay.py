@@ -4,8 +4,6 @@ It passes datagrams between endpoints over WebSockets. Unlike the real relay, it
 the key that a client names, and does not tell clients their outside addresses.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import sys

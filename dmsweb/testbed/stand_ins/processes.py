@@ -1,7 +1,5 @@
 """Start and stop the stand-ins in the namespaces of a test-bed."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -4,8 +4,6 @@ It answers searches in the local network, reports the outside address, and forwa
 Debian's miniupnpd cannot do this job, because it refuses outside addresses that are reserved for documentation.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import sys

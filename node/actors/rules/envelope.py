@@ -5,8 +5,6 @@ writes itself from the members it knows: unknown members are dropped, and no sig
 So `traceparent` stays outside the signature, and the original and earlier releases accept a message that has it.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """The name and address of an actor: its id (a public key), its DID, its host (a peer id) and its inbox."""
 
-from __future__ import annotations
-
 import re
 from base64 import b32encode
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The headers and problem codes with which a client repeats a request safely."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from typing import Final

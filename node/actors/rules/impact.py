@@ -1,7 +1,5 @@
 """How warnings about affected work travel over HTTP."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from typing import Final

@@ -3,8 +3,6 @@
 A handle names a node's key and an inbox. `root` is the node itself; an allocation's inbox is its id.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future

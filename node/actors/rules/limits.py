@@ -4,8 +4,6 @@ Only broadcasts and behaviors under `/public/` are limited. `allow` is an early 
 counts; its limit is slightly higher, so that messages that are already queued get through.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from collections.abc import Mapping

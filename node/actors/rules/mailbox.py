@@ -1,7 +1,5 @@
 """A mailbox of bounded depth that a few threads empty. A message that does not fit is refused at once."""
 
-from __future__ import annotations
-
 import queue
 import threading
 from collections.abc import Callable

@@ -5,8 +5,6 @@ it that differs only in case and underscores (`EnsembleID`, `ensemble_id`, `ense
 list or map that was never set, so null stands for the default of a member.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any, get_args
 

@@ -1,7 +1,5 @@
 """Parse a request into its message. A refusal names every bad field, and what would be right there."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, get_args

@@ -4,8 +4,6 @@
 an allocation's name without its node. `[...]` is left out when a member inside is empty; `[a|b]` then gives `b`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

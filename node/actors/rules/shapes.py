@@ -6,8 +6,6 @@ mypy and the OpenAPI document see the shape. Pydantic sees any object and passes
 keep every member, and a site of another release may send more of them or fewer.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, TypeVar, Union, get_args, get_origin, is_typeddict

@@ -1,7 +1,5 @@
 """Pydantic's errors in plain words, without regular expressions and the names of Python types."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

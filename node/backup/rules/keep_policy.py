@@ -1,7 +1,5 @@
 """The keep rules: which snapshots of one volume, or of the site, are deleted."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta, tzinfo

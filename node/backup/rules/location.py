@@ -1,7 +1,5 @@
 """The address of a repository, and what opens it."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from dataclasses import dataclass, field

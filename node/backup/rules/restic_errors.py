@@ -1,7 +1,5 @@
 """Says in plain words why restic has failed."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Final
@@ -96,7 +94,7 @@ def _extract_message(line: str) -> str:
     try:
         document = json.loads(line)
         return " ".join(str(document.get("message") or document["error"]["message"]).split())
-    except (ValueError, KeyError, TypeError, AttributeError):
+    except ValueError, KeyError, TypeError, AttributeError:
         return line.strip()
 
 

@@ -1,7 +1,5 @@
 """The names that people read for the kinds of backup runs."""
 
-from __future__ import annotations
-
 
 def format_run_kind(kind: str) -> str:
     """Return the name of a kind. Rows and responses call a restore test `proof`."""

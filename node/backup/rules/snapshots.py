@@ -1,7 +1,5 @@
 """Snapshots and their files, as restic lists them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime

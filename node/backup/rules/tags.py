@@ -1,7 +1,5 @@
 """The tags of a snapshot. They say all that its row says, so a restored site learns the rows from the repository."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import asdict, dataclass, fields
 from typing import Self

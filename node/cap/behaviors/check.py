@@ -1,7 +1,5 @@
 """Behaviors that check whether a DID has a capability, and that inspect a token."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Behaviors that list, anchor, grant, delegate, revoke and renew tokens, and accept revocations of other sites."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Figures from the output of benchmark tools, and a fingerprint of the hardware that they belong to."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -7,8 +7,6 @@ Weights come from the node's preference `prefer` and from the ensemble.
 A further part is a subclass of `Criterion` with its own weight, and a call of `register`.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from dataclasses import asdict, dataclass, field

@@ -4,8 +4,6 @@ A single peer may report a wrong address, by mistake or on purpose. So several p
 the same one. Addresses that are not public count for nothing.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections import Counter
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """Money: exact amounts with a currency, what a machine's owner asks for an hour, and the sum for a deployment."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ A policy compares its setting with the facts of a request and returns the reason
 are set.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
@@ -331,7 +329,7 @@ def _read_hours(value: Any) -> Hours:
 def _parse_time_zone(name: Any) -> ZoneInfo:
     try:
         return ZoneInfo(str(name))
-    except (KeyError, ValueError, OSError):
+    except KeyError, ValueError, OSError:
         raise InvalidSettingError(
             f"{str(name)[:60]!r} is not a time zone; write for example Europe/Berlin or UTC"
         ) from None

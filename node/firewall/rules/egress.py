@@ -1,7 +1,5 @@
 """The reach of one deployment from a node, and what the node knows about its firewall."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import StrEnum
 from ipaddress import IPv4Network

@@ -1,7 +1,5 @@
 """The text of an opening, such as `192.168.1.20:445/tcp`."""
 
-from __future__ import annotations
-
 import re
 from ipaddress import IPv4Interface
 from typing import Final

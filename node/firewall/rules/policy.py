@@ -1,7 +1,5 @@
 """The rules of a node's owner, and the reach that follows from them for somebody's work."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final

@@ -1,7 +1,5 @@
 """The state of a node's firewall, as its row keeps it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """The record that a site signs about itself, and that others pass on unchanged."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final, Self
 

@@ -4,8 +4,6 @@ In each round a site sends its own record to a few others, and gets the records 
 number of sites that know a change therefore multiplies with each round.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from random import Random
 from typing import TypeVar
@@ -15,7 +13,9 @@ from capabilities.config.numbers import NUMBERS
 Site = TypeVar("Site")
 
 
-def choose_partners(reachable: Sequence[Site], unreachable: Sequence[Site], random: Random) -> list[Site]:
+def choose_partners[Site](
+    reachable: Sequence[Site], unreachable: Sequence[Site], random: Random
+) -> list[Site]:
     """Return a few sites that answer, and at least one that does not, so that a split pool joins again."""
     partners = random.sample(reachable, min(len(reachable), NUMBERS.gossip_partners))
     places_left = NUMBERS.gossip_partners + 1 - len(partners)

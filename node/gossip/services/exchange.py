@@ -1,7 +1,5 @@
 """Both sides of a round of gossip. It uses ordinary signed messages, so it works over every transport."""
 
-from __future__ import annotations
-
 import logging
 import time
 from random import SystemRandom

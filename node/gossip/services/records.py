@@ -1,7 +1,5 @@
 """This site's own record, and the stored records of other sites."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import replace
 from hashlib import sha256

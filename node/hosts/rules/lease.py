@@ -5,8 +5,6 @@ the row when the counter has stood still for `takeover_s`, which is longer. Each
 are compared. This holds only if the database loses no committed write.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Whether a site would outlive the loss of each of its machines, and if not, why."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final

@@ -1,7 +1,5 @@
 """The ids of the request, deployment and allocation that every log line inside a block carries."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
@@ -59,7 +57,7 @@ def with_log_id(name: str) -> Callable[[Callable[P, R]], Callable[P, R]]:
     return decorate
 
 
-def wrap_with_current_context(function: Callable[P, R]) -> Callable[P, R]:
+def wrap_with_current_context[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     """Return `function` for other threads: it runs with the ids and in the trace of this block."""
     context = copy_context()
     return lambda *args, **kwargs: context.copy().run(function, *args, **kwargs)

@@ -4,8 +4,6 @@ Servers and libraries log requested addresses, and whole headers at level debug.
 is written, not where it is made.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import math
@@ -159,6 +157,6 @@ def extract_log_message(line: str) -> str:
     try:
         fields = json.loads(line)
         message, trace = str(fields["message"]), str(fields.get("exception", "")).strip().splitlines()
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return line
     return f"{message}: {trace[-1]}" if trace else message

@@ -5,8 +5,6 @@ A target that answers 200 may still have refused some lines. Elasticsearch repor
 (https://opentelemetry.io/docs/specs/otlp/#partial-success).
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 from typing import Any, Final
@@ -64,7 +62,7 @@ def _parse_elasticsearch_response(content: bytes, count: int) -> BatchOutcome:
             )
         results = [next(iter(item.values())) for item in response["items"]]
         states = [(int(result["status"]), result.get("error")) for result in results]
-    except (ValueError, KeyError, TypeError, AttributeError, StopIteration):
+    except ValueError, KeyError, TypeError, AttributeError, StopIteration:
         return _build_wrong_target_outcome(count)
     if len(states) != count:
         return _build_wrong_target_outcome(count)
@@ -92,7 +90,7 @@ def _parse_otlp_response(content: bytes, count: int) -> BatchOutcome:
         partial = json.loads(content or b"{}").get("partialSuccess") or {}
         rejected = min(count, max(0, int(partial.get("rejectedLogRecords") or 0)))
         reason = str(partial.get("errorMessage") or "")
-    except (ValueError, TypeError, AttributeError):
+    except ValueError, TypeError, AttributeError:
         return BatchOutcome()  # some collectors answer in a form of their own
     return BatchOutcome(refused=rejected, reason=_truncate(reason or "it gave no reason") if rejected else "")
 
@@ -119,7 +117,7 @@ def _extract_error_text(content: bytes) -> str:
     """Return the error text of an answer that refuses the whole batch."""
     try:
         error = json.loads(content)["error"]
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return ""
     return _describe_error(error)
 

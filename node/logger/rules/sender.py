@@ -5,8 +5,6 @@ counts the lines dropped meanwhile and logs their number later. Lines that the t
 logged and left out, so that they hold up nothing. Lines of httpx and of this module are not sent.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import logging

@@ -1,7 +1,5 @@
 """The settings of a node's logging, validated as a whole, with every fault at once."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 from dataclasses import dataclass, replace

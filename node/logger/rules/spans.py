@@ -5,8 +5,6 @@ periodic tasks leave none. A process loads OpenTelemetry only when traces are sw
 codes. They have no texts of errors, which may contain what a person typed.
 """
 
-from __future__ import annotations
-
 import contextvars
 import logging
 import threading
@@ -256,7 +254,7 @@ def _activate_span(opened: _OpenSpan | None) -> Iterator[None]:
         _current.reset(token)
 
 
-def trace_methods(target: T, kind: str, *methods: str) -> T:
+def trace_methods[T](target: T, kind: str, *methods: str) -> T:
     """Make calls of these methods of an object spans, named after `kind` and the method."""
 
     def wrap(name: str, method: Callable[..., Any]) -> Callable[..., Any]:

@@ -3,8 +3,6 @@
 https://www.w3.org/TR/trace-context/#traceparent-header
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -4,8 +4,6 @@ The address is part of `public: "127.0.0.1:20432"` and not a field of its own: a
 refuses this text, but would ignore another field and open the port to everybody.
 """
 
-from __future__ import annotations
-
 import re
 from ipaddress import ip_address
 from typing import Final

@@ -1,7 +1,5 @@
 """The defaults and notes of an offer on a PC that its owner also uses."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from capabilities.rules.product import DMS

@@ -3,8 +3,6 @@
 Standard library only. The input is what the engine says about itself at /version and /info.
 """
 
-from __future__ import annotations
-
 import re
 import tomllib
 from collections.abc import Iterable, Mapping

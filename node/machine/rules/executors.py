@@ -4,8 +4,6 @@ A package adds an executor with an entry point in the group `dmsweb.executors`, 
 class declares its abilities in the attribute `abilities`.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Sums and differences of lists of GPUs, and the matching of demands with GPUs."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace

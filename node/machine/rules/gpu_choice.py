@@ -1,7 +1,5 @@
 """Chooses the cards of one machine for its allocations."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final

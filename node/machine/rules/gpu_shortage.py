@@ -1,7 +1,5 @@
 """Explains why an allocation does not get its GPUs."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """The state of a card: free, held by work, used by its owner, or faulty. Placement and every display use this."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from enum import StrEnum

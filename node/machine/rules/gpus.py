@@ -7,8 +7,6 @@ A slice of a GPU (NVIDIA's MIG) counts as a GPU of its own, with the PCI address
 memory of its own: what it uses is taken from the machine's.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import re

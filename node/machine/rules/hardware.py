@@ -3,8 +3,6 @@
 `Node.hardware` and `HardwareProbe.usage()` have this form: integers for bytes and centicores, GPUs as in the original.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, Self, TypedDict, cast

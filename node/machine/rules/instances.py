@@ -4,8 +4,6 @@ The first instance of an allocation has the allocation's id as its key, and a la
 other rows hold keys. For people and programs the id alone means the instance that serves now.
 """
 
-from __future__ import annotations
-
 # No later instance has the first round.
 FIRST_ROUND = "1"
 

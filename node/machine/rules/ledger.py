@@ -5,8 +5,6 @@ on the machine. Cores can be shared, so a busy machine refuses no commit; its bi
 check with the needed and the available amount; a refusal lists all of them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, TypedDict, cast

@@ -4,8 +4,6 @@ Each new instance first gets the room of the one that it replaces. Those for whi
 the room of further outdated ones. What is free after that lets instances run beside those that they replace.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace

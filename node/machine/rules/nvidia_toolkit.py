@@ -1,7 +1,5 @@
 """Recognizes versions of NVIDIA's container toolkit through which an image can escape. Standard library only."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from typing import Final
@@ -25,7 +23,7 @@ def find_unsafe_toolkit_version() -> str:
             ).stdout
         except FileNotFoundError:
             continue
-        except (OSError, subprocess.TimeoutExpired):
+        except OSError, subprocess.TimeoutExpired:
             output = ""
         version = re.search(r"version (\d+\.\d+\.\d+)", output)
         if version is None:

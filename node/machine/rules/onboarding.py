@@ -5,8 +5,6 @@ free where work is stored. All of it must be free on the machine now, and cover 
 An amount that stays as it is need not be free again, and a whole card is offered whatever its owner does with it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final

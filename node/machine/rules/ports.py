@@ -7,8 +7,6 @@ A dynamic port has a name, made of the owner, the deployment's name and the allo
 port, so that a new version of a deployment keeps the address that people know.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ Sizes are bytes: GiB when no unit is given; KiB, MiB, GiB, TiB count in 1024, KB
 Cores are centicores (1.25 cores = 125).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from decimal import ROUND_CEILING, Decimal
 from typing import Final

@@ -5,8 +5,6 @@ Cores are centicores, sizes are bytes, GPUs are matched by identity (`node.machi
 subtracted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum

@@ -6,8 +6,6 @@ A deployment that replaces others waits for all their lines, and for those who a
 deployment a new instance waits for outdated ones, which `lending` chooses.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace

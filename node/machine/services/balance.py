@@ -1,7 +1,5 @@
 """Read-only ledger totals, and the capacity that a node has free for one deployment."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime

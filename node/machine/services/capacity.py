@@ -1,7 +1,5 @@
 """The free capacity of a node: read once, then compared with many demands. Nothing is committed here."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 

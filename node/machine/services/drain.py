@@ -1,7 +1,5 @@
 """Draining a node: it accepts nothing new, and reports when nothing runs any more."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from django.db import transaction

@@ -1,7 +1,5 @@
 """Reads the states of a node's cards, and stores their faults."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from django.db import transaction

@@ -1,7 +1,5 @@
 """Writes the resource and port reservations of one commit. The caller holds the node's ledger lock."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass

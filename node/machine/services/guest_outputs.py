@@ -1,7 +1,5 @@
 """Accounts for the disk space of the results and logs that the work of other sites has stored on a node."""
 
-from __future__ import annotations
-
 from django.db.models import F, QuerySet, Sum
 
 from node.machine.signals import capacity_freed

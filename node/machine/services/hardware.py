@@ -1,7 +1,5 @@
 """Hardware facts, usage samples, node events and external containers as rows."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """Accounts for the disk space of containers and sandboxes that are kept after they exit."""
 
-from __future__ import annotations
-
 from typing import Final
 from uuid import UUID
 

@@ -6,8 +6,6 @@ the same transaction. `node.machine.rules.succession` explains how a deployment 
 replaces.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime

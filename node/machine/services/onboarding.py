@@ -1,7 +1,5 @@
 """Onboarding, changing it and offboarding: the node's offer as a row, under the ledger's lock."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

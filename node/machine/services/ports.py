@@ -3,8 +3,6 @@
 Each port has one holder. Further reservations of it have `is_waiting` set, and are next in line when it is released.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cached_property, reduce
 from operator import or_

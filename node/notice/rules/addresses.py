@@ -1,7 +1,5 @@
 """The addresses of channels. An address may hold a token, so no refusal repeats more than its scheme or host."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Tells causes apart, so that a trouble which lasts is one notice, and a new one is another."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from typing import Final

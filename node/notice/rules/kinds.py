@@ -1,7 +1,5 @@
 """The kinds of notices, and where each goes until a person chooses."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import IntEnum, StrEnum, auto

@@ -1,7 +1,5 @@
 """A notice as it leaves the site, its signature as a Standard Webhook, and the pauses between tries."""
 
-from __future__ import annotations
-
 import base64
 import hmac
 import json

@@ -1,7 +1,5 @@
 """A chart with a column for each hour or day, as sizes and text. Pages draw it without a script."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

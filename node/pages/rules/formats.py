@@ -1,7 +1,5 @@
 """Numbers, times and ids as text for people."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from capabilities.rules.units import GIB

@@ -1,7 +1,5 @@
 """Times of day in sentences, by the clock of this machine."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, tzinfo
 from functools import cache
 from pathlib import Path
@@ -14,7 +12,7 @@ def read_machine_zone() -> tzinfo:
     try:
         with Path("/etc/localtime").open("rb") as file:
             return ZoneInfo.from_file(file)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return UTC
 
 

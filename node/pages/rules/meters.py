@@ -1,7 +1,5 @@
 """The meter of a resource: allocated, committed, used by others, free."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from node.pages.rules.formats import format_core_number, format_gib

@@ -4,8 +4,6 @@ Pages, the admin, the command line and charts take their words from here, so thi
 and `--json` keep the stored names. Several stored names may share a word, and their case does not matter.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final, Literal

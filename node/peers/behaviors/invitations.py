@@ -1,7 +1,5 @@
 """Behaviors of inviting and joining sites, and of ending an agreement."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Behaviors that block peers, and that list, retry and discard undelivered messages."""
 
-from __future__ import annotations
-
 from typing import TypedDict
 
 from pydantic import Field

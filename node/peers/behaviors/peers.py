@@ -1,7 +1,5 @@
 """Behaviors of peers: list them, connect, ping, and send them messages."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Behaviors that check the connections between sites."""
 
-from __future__ import annotations
-
 from pydantic import Field
 
 from node.actors.registry import Call, behavior

@@ -1,7 +1,5 @@
 """Addresses of a site: which are allowed, and the signed record in which a site publishes them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Self, TypedDict

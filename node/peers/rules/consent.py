@@ -1,7 +1,5 @@
 """The question of consent to connections through home routers, in the words of the terminal and of the pages."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """The outcome of a message to another site: answered, refused, or not delivered and at which step."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ The address of an endpoint is its public key, with hints on where to find it:
     iroh://KEY?relay=https://relay.example.org&at=192.0.2.7:9765
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The rows in which the site's libp2p host tells the other processes what it sees."""
 
-from __future__ import annotations
-
 from typing import TypedDict
 
 

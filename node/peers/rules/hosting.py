@@ -1,7 +1,5 @@
 """The settings that decide whether a site runs a libp2p host. Standard library only."""
 
-from __future__ import annotations
-
 import os
 
 WITHOUT_LIBP2P_TEXT = "this site uses only HTTPS, and its iroh endpoint if that is on"

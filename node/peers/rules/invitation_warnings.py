@@ -1,7 +1,5 @@
 """Warnings for the inviter of a site: who cannot use the link, and what would help."""
 
-from __future__ import annotations
-
 from node.peers.rules.endpoint import ConnectionMode, EndpointAddress
 from node.peers.rules.invitations import POOL, InvitationLink
 from node.site.rules import CONNECT_COMMAND, list_site_invitation_warnings

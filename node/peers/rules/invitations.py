@@ -8,8 +8,6 @@ The address of the inviter's iroh endpoint stands before the `#`. It needs no si
 must still sign with the inviting site's key.
 """
 
-from __future__ import annotations
-
 import json
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Iterable

@@ -5,8 +5,6 @@ sites that it invites, and trusts every chain that begins at the pool's key. So 
 with those that it has invited.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final, Self
 

@@ -4,8 +4,6 @@
 /p2p/12D3KooW..      the network finds the peer's address
 """
 
-from __future__ import annotations
-
 import re
 from ipaddress import ip_address
 

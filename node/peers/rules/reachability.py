@@ -1,7 +1,5 @@
 """Explains why two sites cannot reach each other, and what their owners can do."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

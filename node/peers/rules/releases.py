@@ -1,7 +1,5 @@
 """The oldest release with which this site works, and the refusal of older ones."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from capabilities.rules.product import DMS

@@ -1,7 +1,5 @@
 """Agreements: what this site and each peer may do at each other, by their own agreement or in a shared pool."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """Turns the name of an account, a machine or a site into a DID, for commands that grant or examine rights."""
 
-from __future__ import annotations
-
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal

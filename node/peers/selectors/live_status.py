@@ -4,8 +4,6 @@ They are read once for a page, however many sites it shows. Without a libp2p hos
 what the rows say.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -33,7 +31,7 @@ def convert_did_to_peer_id(did: str) -> str:
     """Return the peer id that follows from a DID; empty where none does."""
     try:
         return decode_did_key(did).peer_id()
-    except (InvalidKeyError, ValueError):
+    except InvalidKeyError, ValueError:
         return ""
 
 

@@ -4,8 +4,6 @@ Other sites choose their own names. So an id is never read as a name, this site'
 fits several sites is refused.
 """
 
-from __future__ import annotations
-
 from functools import cached_property
 from typing import Final, NamedTuple
 

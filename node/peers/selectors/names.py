@@ -3,8 +3,6 @@
 Each site chooses its own name, so two may have the same one, or that of this site. Then the end of the DID follows it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import cached_property
 

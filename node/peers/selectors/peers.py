@@ -1,7 +1,5 @@
 """The table of peers, filtered, one page at a time."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any

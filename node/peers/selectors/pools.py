@@ -1,7 +1,5 @@
 """The shared pools of this site, and their other members."""
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 

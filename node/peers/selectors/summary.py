@@ -1,7 +1,5 @@
 """The summary of the network: peers by state, the libp2p host, bans, refused messages, transports."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """The network as a drawing: this site in the middle, its peers around it, and the measured links."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Broadcasts: messages to every peer, and the replies to broadcasts of this site's users."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Connections to sites: find one by any of its names, introduce this site to it, measure latency and bandwidth."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """This site's iroh endpoint as its other processes see it, and the stored endpoints of other sites."""
 
-from __future__ import annotations
-
 import logging
 import os
 import time

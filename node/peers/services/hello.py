@@ -6,8 +6,6 @@ The site that says hello fetches what is new. The greeted site notes that the ot
 that wait for it.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from contextlib import suppress

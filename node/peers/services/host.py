@@ -1,7 +1,5 @@
 """The site's libp2p host: the row that says which process runs it, and the peers that it sees."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Sequence
@@ -171,7 +169,7 @@ def fetch_gossip_counts() -> list[tuple[str, str, int]]:
     return [(topic, outcome, count) for topic, outcome, count in rows]
 
 
-def _query_or_default(what: str, default: T) -> T:
+def _query_or_default[T](what: str, default: T) -> T:
     if OUTSIDE.network is None or not is_p2p_host_up():
         return default
     try:
@@ -192,7 +190,7 @@ def query_p2p_host(what: str) -> Any:
         raise _build_no_host_refusal(error.detail) from None
 
 
-def fetch_p2p_host_table(what: str, default: T) -> T:
+def fetch_p2p_host_table[T](what: str, default: T) -> T:
     """Return the host's table of peers (`dht`, `score`); `default` on a site that needs no host."""
     if not is_p2p_host_up():
         if not is_p2p_host_wanted():

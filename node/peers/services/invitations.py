@@ -5,8 +5,6 @@ revoke), the receiver as a provide anchor. Both anchors concern only these two s
 pool also gives the joining site a membership. Root anchors never change. Both requests can be repeated without harm.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Iterable, Mapping

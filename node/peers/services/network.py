@@ -1,7 +1,5 @@
 """The peers to which the libp2p host should connect, and the hellos that follow."""
 
-from __future__ import annotations
-
 import random
 import time
 

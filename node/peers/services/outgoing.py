@@ -1,7 +1,5 @@
 """Outgoing messages as rows, sent by a task and retried with growing pauses until they arrive."""
 
-from __future__ import annotations
-
 import logging
 import random
 from collections.abc import Container, Mapping, Sequence

@@ -4,8 +4,6 @@ The work must not touch the database. The caller stores the results, in one thre
 thread leaves a connection open.
 """
 
-from __future__ import annotations
-
 import contextvars
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, as_completed
@@ -19,7 +17,7 @@ GRACE_S = 0.5
 T = TypeVar("T")
 
 
-def run_concurrently(
+def run_concurrently[T](
     work: Sequence[Callable[[], T]], timeout_s: float
 ) -> Iterator[tuple[int, Future[T] | None]]:
     """Do all of `work` in a bounded number of threads; yield the index and the finished future of each as it ends.

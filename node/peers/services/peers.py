@@ -1,7 +1,5 @@
 """Peers as rows: learned, updated, blocked and unblocked; and this site's own address record."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import ssl
@@ -96,7 +94,7 @@ def read_own_tls_fingerprint() -> str:
     try:
         text = settings.DMS_HOME.path("tls", "certificate.pem").read_text()
         return hashlib.sha256(ssl.PEM_cert_to_DER_cert(text)).hexdigest()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
 
 

@@ -1,7 +1,5 @@
 """Shared pools: founding one, admitting and renewing members, and following when a membership ends."""
 
-from __future__ import annotations
-
 import time
 from datetime import timedelta
 from typing import Final

@@ -4,8 +4,6 @@ A site that answers may still be unable to call this one, and a lender has to do
 site asks it for a callback.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

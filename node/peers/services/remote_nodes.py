@@ -1,7 +1,5 @@
 """Nodes of other sites, which become known with their first bid."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from django.db import IntegrityError, transaction

@@ -7,8 +7,6 @@ network with few messages, whatever the number of sites. Messages to each known 
 make sure that it arrives there.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable, Sequence
 

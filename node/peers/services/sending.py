@@ -1,7 +1,5 @@
 """Messages to other sites: destination, address, retries, and outcome."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import random
@@ -244,7 +242,7 @@ def invoke_peer(
 
 def ask_many(
     asks: Sequence[PeerRequest], *, timeout_s: float
-) -> Generator[tuple[PeerRequest, PeerResponse | Refusal], None, None]:
+) -> Generator[tuple[PeerRequest, PeerResponse | Refusal]]:
     """Ask all questions at the same time; yield each with its answer, or with a Refusal, as the answers come.
 
     The Refusal is RefusedThere (the other site refuses), Unreachable (with the step that failed), or one of this site

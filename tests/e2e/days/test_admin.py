@@ -3,8 +3,6 @@
 The notebook's image is a stand-in with a plain web server. `test_notebook` starts the real JupyterLab.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

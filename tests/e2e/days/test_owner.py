@@ -1,7 +1,5 @@
 """The day of somebody who owns a second machine: they pool it with a lab, see what runs on it, and pause that."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """An administrator starts at the dashboard's sidebar, finds who holds a port, and revokes a token."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """The day of a student, without a command line: a task with a folder and a secret."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The facts of a container that the judge compares, and the members of a compose file that decide each of them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Run the compose file of a folder with Docker Compose and on a site, and return what each side shows."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

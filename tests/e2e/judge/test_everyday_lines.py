@@ -1,7 +1,5 @@
 """The everyday lines of Compose do here what they do there. Each day runs twice, and Compose is the judge."""
 
-from __future__ import annotations
-
 import io
 import os
 import subprocess

@@ -5,8 +5,6 @@ prepares the folder, and each line of `allow.txt` holds the arguments of one `dm
 sides get the case's `podman.yaml` as their override file. It takes out what cannot run there, and says why.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

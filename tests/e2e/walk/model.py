@@ -1,7 +1,5 @@
 """What the manual says that three people have, after the commands that they have typed."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 OPERATOR = "opa"

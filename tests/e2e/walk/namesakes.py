@@ -3,8 +3,6 @@
 All data here is the name of its owner, so the log of a job says whose it has read. Each step removes what it has made.
 """
 
-from __future__ import annotations
-
 from tests.e2e.walk.model import OPERATOR, OWN, Person
 from tests.e2e.walk.sites import COMMAND_MAX_S
 from tests.e2e.walk.steps import IMAGE, SMALL, step

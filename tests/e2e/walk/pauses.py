@@ -1,7 +1,5 @@
 """Steps after which a service must still have the files of its container. `Walker.append` checks them."""
 
-from __future__ import annotations
-
 from tests.e2e.walk.model import OWN, PROJECT, Version
 from tests.e2e.walk.sites import COMMAND_MAX_S
 from tests.e2e.walk.steps import (

@@ -1,7 +1,5 @@
 """Two real sites, and the people of the first. Each command is printed, so that a failure can be typed again."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -3,8 +3,6 @@
 A site may refuse any command with a reason. The model then stays as it is.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 

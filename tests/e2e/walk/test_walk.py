@@ -3,8 +3,6 @@
 A failure prints the commands that led to it. DMS_WALK=SEED:STEPS takes another walk.
 """
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from pathlib import Path

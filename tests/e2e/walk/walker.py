@@ -6,8 +6,6 @@
 3. Every accepted request ends, as done or with a reason, and "done" is true.
 """
 
-from __future__ import annotations
-
 import random
 from itertools import count
 from typing import Any

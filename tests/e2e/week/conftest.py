@@ -1,7 +1,5 @@
 """Fixtures that the test modules of this folder share."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The ways to interrupt the job in `job.sh`, the moments for that, and what its next start must find."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 import shutil

@@ -1,7 +1,5 @@
 """A browser watches the example train on a friend's PC, while its owner plays and while it restarts."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

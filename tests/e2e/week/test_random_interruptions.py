@@ -3,8 +3,6 @@
 A failure prints the seed and the interruptions so far. DMS_INTERRUPTIONS=SEED:COUNT repeats them.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A repository with the Hugging Face Trainer trains in another home, with a local index and hub."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The README's command trains behind two symmetric NATs, where everything passes the relay."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The people of the unit tests, with a real restic."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Setting up backups on the page."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """A backup without a current dump says so, and has the database's files. restic is real, the containers are played."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """The pause of a real container for a backup ends, whichever process is killed."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

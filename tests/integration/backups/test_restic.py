@@ -1,7 +1,5 @@
 """The wrapper drives a real restic."""
 
-from __future__ import annotations
-
 import dataclasses
 import os
 import signal

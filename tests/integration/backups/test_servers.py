@@ -1,7 +1,5 @@
 """Real S3 and SFTP servers refuse what is wrong, and the site says what it is."""
 
-from __future__ import annotations
-
 import subprocess
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Volumes of one real disk are saved by restic and come back: what is kept, what refuses, and what is left."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Volumes on a worker node and on another site are saved and restored, and those machines learn no key."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

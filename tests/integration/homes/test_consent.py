@@ -1,7 +1,5 @@
 """A site contacts a router or a relay only as far as its owner has consented. The packets are counted as they leave."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Two people pool their homes with the two dialogs of the dashboard, and change none of their defaults."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

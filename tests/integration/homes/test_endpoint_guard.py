@@ -1,7 +1,5 @@
 """The guard stops an endpoint outside the homes of a test-bed. The namespace here has no way out, but another name."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.endpoint_guard import GUARD, REFUSAL

@@ -1,7 +1,5 @@
 """Everything between two sites works after `up`, `machines invite` and `machines join`, whoever invited."""
 
-from __future__ import annotations
-
 import hashlib
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Every kind of home connects to every kind, and directly where the routers allow it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from itertools import combinations_with_replacement
 

@@ -1,7 +1,5 @@
 """The connection between two homes repairs itself, and nobody has to type anything for that."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """Three homes and two links: in a shared pool each uses each other, and in an ordinary one the third learns nothing."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Iterator

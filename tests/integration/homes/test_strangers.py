@@ -1,7 +1,5 @@
 """Anybody can connect to an endpoint. Without an invitation, that gives no access and does not disturb the pool."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

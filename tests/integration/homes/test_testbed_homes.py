@@ -1,7 +1,5 @@
 """The homes of a test-bed block and forward what the tests of connections rely on."""
 
-from __future__ import annotations
-
 import json
 import socket
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 The other modules here have the longer cases.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

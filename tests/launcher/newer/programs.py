@@ -3,8 +3,6 @@
 Nothing is installed on the machine: apt only downloads, with lists of its own, from the mirror that the machine uses.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

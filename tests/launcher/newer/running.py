@@ -4,8 +4,6 @@ The engine has a network namespace without a way out, and a mount namespace with
 must run in the same network namespace: `NewerEngine.entered`.
 """
 
-from __future__ import annotations
-
 import ctypes
 import json
 import os

@@ -1,7 +1,5 @@
 """The command line of `.ci/release`."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

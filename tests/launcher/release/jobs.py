@@ -1,7 +1,5 @@
 """Divides test modules into jobs, and decides which job starts next."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The pytest process of one job, and what its report says."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

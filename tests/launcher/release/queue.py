@@ -1,7 +1,5 @@
 """Runs the jobs side by side, and leaves no process behind."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 import time

@@ -1,7 +1,5 @@
 """Stores the result of each module with the commit that was tested."""
 
-from __future__ import annotations
-
 import json
 import secrets
 import subprocess

@@ -1,7 +1,5 @@
 """The table with which a release run ends."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """The programs in which people write code. None of them asks for news or updates."""
 
-from __future__ import annotations
-
 from tests.support.apps.image import Image, make_user_line
 from tests.support.apps.installed import Conda
 

@@ -1,7 +1,5 @@
 """Builds an image from installed programs. The engine keeps it, because an import of gigabytes takes minutes."""
 
-from __future__ import annotations
-
 import hashlib
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Programs and models from package registries, in a cache that all checkouts of a user share."""
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import os

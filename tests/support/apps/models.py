@@ -1,7 +1,5 @@
 """The servers of language models. None of them downloads or reports anything."""
 
-from __future__ import annotations
-
 from tests.support.apps.image import Image
 from tests.support.apps.installed import GGUF_FILE, TORCH, Conda, Gguf, HubModel, PyPI
 from tests.support.apps.science import UNUSED_OF_TORCH

@@ -1,7 +1,5 @@
 """The programs that train, compute and track experiments."""
 
-from __future__ import annotations
-
 from tests.support.apps.image import Image, make_compile_line
 from tests.support.apps.installed import TORCH, Conda, PyPI
 

@@ -1,7 +1,5 @@
 """The servers of rows, objects and pages."""
 
-from __future__ import annotations
-
 from tests.support.apps.image import Image, make_user_line
 from tests.support.apps.installed import Conda
 

@@ -1,7 +1,5 @@
 """What a person does with each template's program on the first day, and expects of it afterwards."""
 
-from __future__ import annotations
-
 import hashlib
 import subprocess
 from abc import ABC, abstractmethod

@@ -1,7 +1,5 @@
 """An array on a node with room for four tasks, whose workers the test plays."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Invoke the behaviors of deployments as different people."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Prepare a round of bids in which this site and another one both take part."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from node.models import Node, Onboarding

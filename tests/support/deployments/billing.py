@@ -1,7 +1,5 @@
 """A machine whose clocks a test sets, and another site that signs with its own key."""
 
-from __future__ import annotations
-
 import secrets
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Submit deployments that wait for each other, and advance them."""
 
-from __future__ import annotations
-
 from django.conf import settings
 
 from deployments.lifecycle.chain.selectors import list_due_waiters

@@ -1,7 +1,5 @@
 """A compose project in a folder, which a test deploys and applies without a site."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

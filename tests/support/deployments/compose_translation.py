@@ -1,7 +1,5 @@
 """Inputs for the translation of compose files, and access to its result."""
 
-from __future__ import annotations
-
 import hashlib
 import posixpath
 from typing import Any, ClassVar

@@ -1,7 +1,5 @@
 """Writes TensorBoard's event files."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Take a lent machine back from its guests."""
 
-from __future__ import annotations
-
 from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance

@@ -1,7 +1,5 @@
 """A node that can take work, an owner, and ensembles, for the tests of this room."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Mapping
 from typing import Any

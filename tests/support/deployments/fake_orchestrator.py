@@ -1,7 +1,5 @@
 """An orchestrator that is played: it sends its messages straight to this site's handlers."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime

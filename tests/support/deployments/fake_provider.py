@@ -1,7 +1,5 @@
 """A provider that is played, and what an orchestrator does with it, for the tests of what runs on other sites."""
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from dataclasses import dataclass, field, replace

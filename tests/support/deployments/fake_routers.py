@@ -1,7 +1,5 @@
 """Played routers, which carry a plan out and report on it, and an ensemble for several machines."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """Another site that asks this one for bids and commits work here."""
 
-from __future__ import annotations
-
 from itertools import count
 from typing import Any
 

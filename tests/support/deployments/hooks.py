@@ -1,7 +1,5 @@
 """A deployment from a private Git repository, with its webhook."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 from pathlib import Path

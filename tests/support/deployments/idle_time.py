@@ -1,7 +1,5 @@
 """Deployments whose samples and clock a test chooses."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from django.utils import timezone

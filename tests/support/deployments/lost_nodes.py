@@ -1,7 +1,5 @@
 """A site with three machines, and ways to lose one of them."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

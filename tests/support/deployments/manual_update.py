@@ -1,7 +1,5 @@
 """A deployment under update whose instances become healthy when the test says so."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """A folder that stands for a job's results. Tests write metrics files into it, and load their curves."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

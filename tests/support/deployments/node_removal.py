@@ -1,7 +1,5 @@
 """Run a deployment on a chosen machine, lose that machine, and remove it."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A notebook that sleeps when it is idle."""
 
-from __future__ import annotations
-
 import pytest
 
 from deployments.operations.sleep.services import wake_sleeping_deployment

@@ -1,7 +1,5 @@
 """Deployments of a person with an account, what happens to them, and the notices that follow."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Let time pass while an orchestrator or a provider is switched off."""
 
-from __future__ import annotations
-
 from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance

@@ -1,7 +1,5 @@
 """Check that the rows after a step of the engine are those that its plan predicted."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from datetime import datetime
 from typing import Any

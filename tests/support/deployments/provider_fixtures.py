@@ -1,7 +1,5 @@
 """Fixtures for a provider's node and the orchestrator that asks it for work."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

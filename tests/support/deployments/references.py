@@ -1,7 +1,5 @@
 """Datasets and disk images to which an ensemble refers by name."""
 
-from __future__ import annotations
-
 import hashlib
 
 from django.utils import timezone

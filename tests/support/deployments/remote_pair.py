@@ -1,7 +1,5 @@
 """A deployment whose two services run on a fake provider."""
 
-from __future__ import annotations
-
 import pytest
 
 from deployments.models import Deployment

@@ -1,7 +1,5 @@
 """A site with three people, on which the test does the worker's steps."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Schedules on a site whose clock the test moves."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """A site whose people store secrets and deploy with them."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """Versions of a small ensemble, and a played worker that takes an update to its end."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Store usage samples for allocations."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 from capabilities.models import Identity

@@ -1,7 +1,5 @@
 """A site whose people copy volumes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Read the warnings of a command that asks before it acts."""
 
-from __future__ import annotations
-
 import pytest
 
 from capabilities.rules.refusal import Refusal

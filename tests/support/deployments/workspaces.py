@@ -1,7 +1,5 @@
 """Deploy workspaces on a machine that its owner may pause."""
 
-from __future__ import annotations
-
 from tests.support.deployments import factories
 from tests.support.deployments.updates import make_service, make_service_ensemble, run_until_settled
 

@@ -1,7 +1,5 @@
 """Run a container whose image the node builds first."""
 
-from __future__ import annotations
-
 from tests.integration.docker_rig import Rig
 from workers.executors.base import Cause
 from workers.executors.order import ExecutionRequest

@@ -1,7 +1,5 @@
 """Build execution requests for the Docker executor."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Fixtures that repeat a test with each real executor."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Run a health check against a real container."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from deployments.spec.ensemble.model import HealthcheckSpec

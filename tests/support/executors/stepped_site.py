@@ -1,7 +1,5 @@
 """One node on the real engines, the turns of its worker taken by hand."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator
 from typing import Any

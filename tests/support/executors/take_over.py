@@ -1,7 +1,5 @@
 """A deployment on the real engine whose versions take over each other's ports."""
 
-from __future__ import annotations
-
 import http.client
 import threading
 from collections import Counter

@@ -1,7 +1,5 @@
 """Wait until a real executor has ended an allocation."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

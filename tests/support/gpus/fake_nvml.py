@@ -1,7 +1,5 @@
 """Fakes of NVIDIA's management library."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

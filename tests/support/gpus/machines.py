@@ -1,7 +1,5 @@
 """The table of simulated machines."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 

@@ -4,8 +4,6 @@ A site with `Simulation.environment` loads the libraries through the real pynvml
 /dev/null, so containers really start, and each sees only the files of its cards.
 """
 
-from __future__ import annotations
-
 import ctypes
 import json
 import os

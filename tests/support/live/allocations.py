@@ -1,7 +1,5 @@
 """Read the allocations of a deployment on a running site: their logs, ports and pages."""
 
-from __future__ import annotations
-
 import socket
 import time
 from typing import Any
@@ -54,6 +52,6 @@ def wait_for_page(port: int, path: str) -> str:
             with socket.create_connection(("127.0.0.1", port), timeout=5):
                 pass
             return httpx.get(f"http://127.0.0.1:{port}{path}", timeout=10, trust_env=False).text
-        except (OSError, httpx.HTTPError):
+        except OSError, httpx.HTTPError:
             assert time.monotonic() < limit
             time.sleep(0.2)

@@ -1,7 +1,5 @@
 """Run a script with the source of an earlier release."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Run `./dms exec` against a running site, on a terminal or with pipes."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from typing import Any

@@ -1,7 +1,5 @@
 """Run `./dms forward`, and send data through the forwarded port."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

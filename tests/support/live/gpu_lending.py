@@ -1,7 +1,5 @@
 """Two running sites, one of which lends its GPUs to the other."""
 
-from __future__ import annotations
-
 import json
 from contextlib import contextmanager
 

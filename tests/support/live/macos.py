@@ -1,7 +1,5 @@
 """Run a command in a Python that looks like that of macOS."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

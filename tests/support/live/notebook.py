@@ -1,7 +1,5 @@
 """Sign up and open a notebook in the browser."""
 
-from __future__ import annotations
-
 from playwright.sync_api import Page
 
 from tests.e2e.browser import Visitor

@@ -1,7 +1,5 @@
 """What the tests of a working site share: small ensembles, and looks at what has become of them."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

@@ -1,7 +1,5 @@
 """Check the width and the contrast of a page in the browser."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Run the checks that come with an earlier release."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 

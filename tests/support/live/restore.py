@@ -1,7 +1,5 @@
 """Restore a volume from a backup with the real restic."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.support.deployments.volume_copies import VolumeSite

@@ -1,7 +1,5 @@
 """A training job, and the copies of its results that reach a site."""
 
-from __future__ import annotations
-
 from tests.support.services import wait_for
 
 IMAGE = "dms.local/base:1"

@@ -1,7 +1,5 @@
 """Search the files of a site for the value of a secret."""
 
-from __future__ import annotations
-
 import tarfile
 from collections.abc import Iterator
 from pathlib import Path

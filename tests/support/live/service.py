@@ -1,7 +1,5 @@
 """A service on a running site, and its container."""
 
-from __future__ import annotations
-
 from tests.support.machine import Machine
 from tests.support.services import wait_for
 

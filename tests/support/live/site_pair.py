@@ -1,7 +1,5 @@
 """A site that only orchestrates, and a site that provides."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Running sites that quickly put idle deployments to sleep."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, contextmanager
 
 from tests.support.live.operations import get_deployment_info, make_ensemble, onboard_when_free

@@ -1,7 +1,5 @@
 """A person's SSH client, and checks of what it can do in a deployment."""
 
-from __future__ import annotations
-
 import os
 import random
 import socket

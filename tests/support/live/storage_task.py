@@ -1,7 +1,5 @@
 """A task that prints stored files and keeps them as its results."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.live.operations import IMAGE

@@ -1,7 +1,5 @@
 """Settings that shorten the timers of a running site."""
 
-from __future__ import annotations
-
 QUICK_TIMERS = {
     # Lost terminals are found soon, though not those of a web process that pauses.
     "DMS_EXEC_LOST_S": "12",

@@ -1,7 +1,5 @@
 """Run the README's training example on a lender's simulated GPU."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The scenario of an ordinary day's work, for sites under difficult conditions."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """Deploy, inspect and shut down deployments on the sites of a test-bed."""
 
-from __future__ import annotations
-
 import json
 import urllib.request
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The scenario in which one site ends its agreement with another, and invites it again."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

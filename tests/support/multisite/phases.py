@@ -1,7 +1,5 @@
 """Catch a new deployment in a chosen phase, so that a test can kill a site there."""
 
-from __future__ import annotations
-
 import sqlite3
 from typing import Any
 

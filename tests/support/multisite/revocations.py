@@ -1,7 +1,5 @@
 """Revoke a token at one site, and read the revocations of another."""
 
-from __future__ import annotations
-
 import json
 
 from tests.support.testbed import BedSite

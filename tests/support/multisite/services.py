@@ -1,7 +1,5 @@
 """Services on several sites of a test-bed, and the containers that run them."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from typing import Any
 

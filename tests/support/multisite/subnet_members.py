@@ -1,7 +1,5 @@
 """Nodes on separate machines that join one private network."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Network

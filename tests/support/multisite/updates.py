@@ -1,7 +1,5 @@
 """Apply new versions of a deployment that is spread over the sites of a test-bed."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

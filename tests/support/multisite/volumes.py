@@ -1,7 +1,5 @@
 """Find the volumes that a provider stores, and check that their owners are kept apart."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.people import Person

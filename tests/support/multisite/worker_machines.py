@@ -1,7 +1,5 @@
 """Onboard the machines of one site, deploy on them, and find where containers run."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import closing, contextmanager

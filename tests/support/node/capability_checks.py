@@ -1,7 +1,5 @@
 """Delegate capabilities, and check what they allow."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

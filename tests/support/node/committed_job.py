@@ -1,7 +1,5 @@
 """An orchestrator that has committed a job on this site."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

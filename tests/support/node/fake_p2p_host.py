@@ -1,7 +1,5 @@
 """What a libp2p host sees, in place of one: any number of known sites always the same ones."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Another site, as far as this one can tell: a key, an address, and signed answers, in place of the transport."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Create and accept invitations between two sites."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

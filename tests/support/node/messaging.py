@@ -1,7 +1,5 @@
 """A node with a root and an ordinary user, behaviors to call, and senders of envelopes."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterator

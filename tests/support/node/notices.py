@@ -1,7 +1,5 @@
 """Raise notices, and send them as the worker does."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

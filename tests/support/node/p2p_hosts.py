@@ -1,7 +1,5 @@
 """A libp2p host as a site runs it, in a thread of the test, with a made-up site behind it."""
 
-from __future__ import annotations
-
 import secrets
 import tempfile
 import threading

@@ -1,7 +1,5 @@
 """Memberships and gossip of fake sites, and the messages that they send with their tokens."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

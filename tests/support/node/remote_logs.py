@@ -1,7 +1,5 @@
 """An allocation on another site, which serves its log."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A web server whose downloads can break off."""
 
-from __future__ import annotations
-
 import hashlib
 import threading
 from collections.abc import Iterator

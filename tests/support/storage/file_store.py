@@ -1,7 +1,5 @@
 """Fill a file store, read it back, and fake another node's store."""
 
-from __future__ import annotations
-
 import io
 import tarfile
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """A site without a server, to which the client uploads, and a folder for it."""
 
-from __future__ import annotations
-
 import io
 import os
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """The site and the routes with which the access matrix is checked."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Invoke the behaviors that give and withdraw allowances."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.actors import invocation

@@ -1,7 +1,5 @@
 """Arrays of tasks for tests of their pages."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Fill in the form for a new deployment, and read what it has submitted."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from deployments.models import Deployment

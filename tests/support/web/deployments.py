@@ -1,7 +1,5 @@
 """Submit, start and end the deployments that a page shows."""
 
-from __future__ import annotations
-
 from deployments.engine.advance import deployment_advance
 from tests.support.deployments import factories
 from tests.support.deployments.arrays import TASK, ask

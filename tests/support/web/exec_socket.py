@@ -1,7 +1,5 @@
 """Fake terminals behind the WebSocket of `exec`."""
 
-from __future__ import annotations
-
 import json
 import queue
 import threading

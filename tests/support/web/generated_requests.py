@@ -1,7 +1,5 @@
 """A site for generated requests: a row of every kind, and no way out of the process."""
 
-from __future__ import annotations
-
 import io
 import os
 import socket

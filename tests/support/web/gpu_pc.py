@@ -1,7 +1,5 @@
 """A typical PC whose GPUs are simulated below the real pynvml."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 

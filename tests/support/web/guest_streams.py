@@ -1,7 +1,5 @@
 """An allocation that runs here for another site, and that site's requests for its streams."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from capabilities.key.rules.did import encode_did_key

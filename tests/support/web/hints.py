@@ -1,7 +1,5 @@
 """Find the texts that people read, and check the commands that they name."""
 
-from __future__ import annotations
-
 import ast
 import html
 import re

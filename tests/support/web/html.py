@@ -1,7 +1,5 @@
 """Extract the main part and the text of a page."""
 
-from __future__ import annotations
-
 import re
 from html import unescape
 

@@ -1,7 +1,5 @@
 """A deployment of bob whose one service the engine has moved from a lost machine to another one."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any

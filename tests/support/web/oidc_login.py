@@ -1,7 +1,5 @@
 """Log in through an OpenID Connect provider with Django's test client."""
 
-from __future__ import annotations
-
 from urllib.parse import parse_qs, urlsplit
 
 START, BACK = "/account/oidc/oidc/login/", "/account/oidc/oidc/login/callback/"

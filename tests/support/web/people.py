@@ -1,7 +1,5 @@
 """The people in tests of pages: alice administers the node, bob deploys, charlie is a stranger."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any

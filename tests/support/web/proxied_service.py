@@ -1,7 +1,5 @@
 """The site's real server in this process, in front of a service that answers with the bytes that a test gives it."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """A published service with several instances behind the site's proxy."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Rows as they are when a deployment is spread over this site and another one, for the tests of pages."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A client of the REST API, and what it submits."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from rest_framework.test import APIClient

@@ -1,7 +1,5 @@
 """The deployment and the requests with which the share matrix is checked."""
 
-from __future__ import annotations
-
 import copy
 from dataclasses import dataclass
 from typing import Any

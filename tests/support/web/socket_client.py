@@ -3,8 +3,6 @@
 The client that Channels ships can only be imported where its own server is installed.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Any
 from urllib.parse import unquote, urlsplit

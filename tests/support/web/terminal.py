@@ -1,7 +1,5 @@
 """A person's command line, whose requests go to the site in this process."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Pauses that grow with each retry."""
 
-from __future__ import annotations
-
 from capabilities.rules.backoff import compute_backoff_s
 
 

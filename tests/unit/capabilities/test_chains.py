@@ -1,7 +1,5 @@
 """Verification: capabilities and topics only narrow, expiry only shortens, and every fault has its name."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

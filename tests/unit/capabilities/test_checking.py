@@ -1,7 +1,5 @@
 """Why, and why not: the answer agrees with what the door decides, and what it proposes opens the door."""
 
-from __future__ import annotations
-
 from hypothesis import given, settings
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """The capability context: whose tokens count, for what, and that no bad token is an error."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -4,8 +4,6 @@ A delegator may cheat with wider paths, a later end, another audience or another
 link must cover an allowed call, a revoked link ends all links below it, and no link outlives one above it.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field
 

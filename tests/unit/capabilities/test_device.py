@@ -1,7 +1,5 @@
 """The contract with `ledger-cli`, against a stand-in that is a real process and really signs."""
 
-from __future__ import annotations
-
 import dataclasses
 import os
 import time

@@ -1,7 +1,5 @@
 """did:key against the public vectors, and what is refused."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """What was granted, as trees: any shape, what each token is worth, and the parents of tokens made earlier."""
 
-from __future__ import annotations
-
 import importlib
 from datetime import timedelta
 from types import SimpleNamespace

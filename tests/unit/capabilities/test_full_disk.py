@@ -1,7 +1,5 @@
 """A full disk is told from every other error, however deep it lies."""
 
-from __future__ import annotations
-
 import errno
 import json
 import logging

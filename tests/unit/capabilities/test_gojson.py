@@ -1,7 +1,5 @@
 """Go's JSON: the rules one by one (tests/interop compares with Go itself)."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any

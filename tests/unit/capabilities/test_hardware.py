@@ -1,7 +1,5 @@
 """Names of hardware contexts, and the file of their aliases."""
 
-from __future__ import annotations
-
 import json
 import stat
 import threading

@@ -1,7 +1,5 @@
 """A chain drawn link by link: each altered field shows at its link, and only an intact chain holds."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Keys against public vectors, against libsodium's traps, and round trips."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

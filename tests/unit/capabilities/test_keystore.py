@@ -1,7 +1,5 @@
 """The keystore file: exact layout, round trip, and what a hostile file cannot do."""
 
-from __future__ import annotations
-
 import copy
 import json
 import stat

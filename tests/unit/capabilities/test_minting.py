@@ -1,7 +1,5 @@
 """What a context signs, and that another context accepts exactly that."""
 
-from __future__ import annotations
-
 import pytest
 
 from capabilities.anchor.rules.context import CapabilityContext

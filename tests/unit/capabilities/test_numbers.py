@@ -1,7 +1,5 @@
 """Settings from the environment: one preset for the deadlines of the original."""
 
-from __future__ import annotations
-
 import pytest
 
 from capabilities.config.numbers import Numbers

@@ -1,7 +1,5 @@
 """What may stand in the audit log of what was asked for."""
 
-from __future__ import annotations
-
 import json
 
 from capabilities.audit.rules import REMOVED, redact_secrets

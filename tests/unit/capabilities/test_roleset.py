@@ -1,7 +1,5 @@
 """Roles as sets of paths."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

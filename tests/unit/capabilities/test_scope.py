@@ -1,7 +1,5 @@
 """What an API token lets through: never more than chosen, never more than the token it was made with."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 from hypothesis import given

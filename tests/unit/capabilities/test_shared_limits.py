@@ -1,7 +1,5 @@
 """Limits that processes count together. Two objects of one name stand for two processes."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor

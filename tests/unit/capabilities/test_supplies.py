@@ -1,7 +1,5 @@
 """Each may hold half of what the others leave of a supply."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

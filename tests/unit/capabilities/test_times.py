@@ -1,7 +1,5 @@
 """One reader of times and spans: every way in reads the same, and what each read before it still reads."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta, timezone
 
 import click

@@ -1,7 +1,5 @@
 """One parser reads all sizes, and each notation keeps its meaning of a unit."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

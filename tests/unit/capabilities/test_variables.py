@@ -1,7 +1,5 @@
 """Lists of `NAME=value` entries."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

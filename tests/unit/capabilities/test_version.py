@@ -1,7 +1,5 @@
 """One version, said alike wherever it is said; and whose site understands what is new."""
 
-from __future__ import annotations
-
 import pytest
 from click.testing import CliRunner
 from django.conf import settings

@@ -1,7 +1,5 @@
 """Wallet signatures: no wallet is on a test machine, so the wallet's side is played with the same formulas."""
 
-from __future__ import annotations
-
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature, encode_dss_signature

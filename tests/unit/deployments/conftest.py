@@ -1,7 +1,5 @@
 """A site, and a played one beside it that bids; a file that needs another kind makes its own."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

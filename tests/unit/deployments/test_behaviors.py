@@ -1,7 +1,5 @@
 """The doors of the room, through the one door, as an administrator, a user and a stranger."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

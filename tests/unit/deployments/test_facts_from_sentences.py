@@ -1,7 +1,5 @@
 """The migration gives rows of releases before 0.6 the fields that today's code reads in place of their sentences."""
 
-from __future__ import annotations
-
 from importlib import import_module
 from types import SimpleNamespace
 

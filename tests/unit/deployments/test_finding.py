@@ -1,7 +1,5 @@
 """Finding a deployment by what a person types: its id, the id's beginning, or its name."""
 
-from __future__ import annotations
-
 import pytest
 from django.utils import timezone
 

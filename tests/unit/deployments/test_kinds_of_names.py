@@ -1,7 +1,5 @@
 """Every model with a name follows the one rule for names, or is listed here with the reason why it needs none."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

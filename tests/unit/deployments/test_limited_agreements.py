@@ -1,7 +1,5 @@
 """After the upgrade, an agreement admits only the third sites that have already run work here."""
 
-from __future__ import annotations
-
 import time
 from importlib import import_module
 from types import SimpleNamespace

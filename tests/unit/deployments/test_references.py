@@ -1,7 +1,5 @@
 """Stored work keeps meaning the same owner's dataset, disk image and secret, whoever gets that name later."""
 
-from __future__ import annotations
-
 from dataclasses import fields
 
 import pytest

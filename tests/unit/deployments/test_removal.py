@@ -1,7 +1,5 @@
 """Delete and prune: only what has ended, only one's own, rows and files gone, a tombstone of what was started."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from datetime import timedelta

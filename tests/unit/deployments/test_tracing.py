@@ -1,7 +1,5 @@
 """Which trace the work for a deployment joins, what bounds it, and what a site takes from another site's message."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The lines of the access matrix: who may call each behavior, route and socket, by role and by share."""
 
-from __future__ import annotations
-
 EVERYBODY, LOGGED_IN = "arsvdoA", "svdoA"
 # A role and all above it. The stranger is left out for the team's deployment, which does not exist for them.
 V, D, OP, A = LOGGED_IN, "sdoA", "oA", "A"

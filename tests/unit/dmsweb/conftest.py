@@ -1,7 +1,5 @@
 """People and rows for the tests of pages: alice administers the node, bob deploys, charlie is a stranger to bob."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import logging

@@ -1,7 +1,5 @@
 """Every kind of long connection, on the ASGI application of this process. What lies behind the site is played."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Iterator

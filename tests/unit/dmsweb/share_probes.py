@@ -1,7 +1,5 @@
 """A request for each behavior and route, with the names of the scene's deployment, volume and secret."""
 
-from __future__ import annotations
-
 from node.actors.registry import REGISTRY
 from tests.support.web.access_matrix import build_path, list_routes
 from tests.support.web.share_matrix import NAME, Probe, ShareScene

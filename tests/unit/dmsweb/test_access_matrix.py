@@ -5,8 +5,6 @@ operator; an administrator; and a revoked API token. A line of `access` says fro
 what strangers hear, and to whom it is open. What has no line there fails.
 """
 
-from __future__ import annotations
-
 import copy
 import json
 import re

@@ -1,7 +1,5 @@
 """The options of arrays are checked before the site is asked."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

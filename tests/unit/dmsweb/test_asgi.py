@@ -1,7 +1,5 @@
 """What the site adds around Django's ASGI application: envelopes at any address, chunked bodies, threads, streams."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import threading

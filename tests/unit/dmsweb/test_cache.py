@@ -1,7 +1,5 @@
 """The site's cache on a real Redis: what it stores, and what it does while Redis is away."""
 
-from __future__ import annotations
-
 import pickle
 import runpy
 import socket

@@ -1,7 +1,5 @@
 """The client package has all that its commands import, needs nothing of the server, and comes from the site."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json

@@ -1,7 +1,5 @@
 """Browsers get the dashboard's cookies only at a host name that they share with no workload."""
 
-from __future__ import annotations
-
 import httpx
 import pytest
 from asgiref.sync import async_to_sync

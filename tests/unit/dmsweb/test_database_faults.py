@@ -1,7 +1,5 @@
 """A database that is busy or away is reported as such, and not as an internal error."""
 
-from __future__ import annotations
-
 import sqlite3
 
 import psycopg

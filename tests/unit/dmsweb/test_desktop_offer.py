@@ -1,7 +1,5 @@
 """An offer on a PC with a screen puts its owner first."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import click

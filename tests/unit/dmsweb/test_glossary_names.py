@@ -1,7 +1,5 @@
 """A weight and a preference can be set by their names in the glossary, and by those that responses use."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The default offer, the sizes and the templates work together on a typical PC."""
 
-from __future__ import annotations
-
 import pytest
 
 from deployments.models import Deployment

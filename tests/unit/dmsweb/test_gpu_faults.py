@@ -1,7 +1,5 @@
 """Work whose card fails gets another one, and loses no kept files."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """The probe wakes no card in vain, and tells an allocation's load from that of the desktop."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from dataclasses import replace

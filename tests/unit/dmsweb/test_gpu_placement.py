@@ -1,7 +1,5 @@
 """From the driver to the grant, on each simulated machine with its default offer."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """/livez and /readyz say what is wrong."""
 
-from __future__ import annotations
-
 import pytest
 from django.test import Client
 

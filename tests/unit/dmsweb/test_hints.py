@@ -1,7 +1,5 @@
 """Commands that messages and pages name exist, with the options that they are named with; for docs: test_docs."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """What a home holds is its owner's alone, whoever made it with which modes; a volume stays open to its workload."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterator

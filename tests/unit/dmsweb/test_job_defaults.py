@@ -1,7 +1,5 @@
 """`run`, the Python API and the form let a job use free disk, and turn off Python's output buffer."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Lists over many deployments: queries that do not grow, indexes that spare the rows, pages far back."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """A message such as "web is deleted" waits for the next page that a person sees."""
 
-from __future__ import annotations
-
 import pytest
 
 from deployments.models import Deployment

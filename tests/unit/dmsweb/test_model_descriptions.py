@@ -1,7 +1,5 @@
 """Every model describes itself, and renamed attributes keep their released names outside the code."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """A name means the caller's own, whatever others share with them or call theirs."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

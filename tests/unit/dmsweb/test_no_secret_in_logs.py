@@ -1,7 +1,5 @@
 """No log line holds what lets somebody in: links, tickets, tokens, passwords. Mail that goes nowhere leaves none."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -1,7 +1,5 @@
 """One person's use of a supply of the site leaves some for the others."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,7 +1,5 @@
 """The admin shows the periodic tasks with their last run, and says when no beat sends them."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """Every table has a rule, the rules say the truth, and thirty days of a busy site stay bounded."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """What a site behind a public https address tells browsers to remember."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A compose project stays on one machine, and an ensemble on several machines comes with a warning."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -4,8 +4,6 @@ The owner tries everything. Whatever names one of these things, or shows it in i
 is then tried by a stranger, at each level of a share, after a share was ended or left, and with a disabled account.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Any

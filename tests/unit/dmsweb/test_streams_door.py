@@ -1,7 +1,5 @@
 """The provider's doors to one allocation of another site's ensemble: for its orchestrator, and for nobody else."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A student's pages need none of the mission's terms, show no command as a hint, and have one primary action."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """An empty database gets its tables from the models. They are the tables that the migrations lead to."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

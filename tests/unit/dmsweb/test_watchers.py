@@ -1,7 +1,5 @@
 """No route and no behavior gives the values of an ensemble to somebody who may only watch."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from typing import Any

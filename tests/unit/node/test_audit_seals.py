@@ -1,7 +1,5 @@
 """The sealed audit log: whatever is altered, removed, inserted or put elsewhere is found, and where."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """The processes of a home count in files, which survive a disk that has filled."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

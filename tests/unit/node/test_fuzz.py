@@ -1,7 +1,5 @@
 """Some thousand hostile inputs with a fixed seed; `./dms bench fuzz` draws for a minute."""
 
-from __future__ import annotations
-
 import pytest
 
 from bench.fuzz import Fuzzer

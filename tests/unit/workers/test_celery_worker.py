@@ -1,7 +1,5 @@
 """The worker's queues, its periodic wake-ups and its sign of life."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

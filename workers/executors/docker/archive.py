@@ -1,7 +1,5 @@
 """Reads files and folders of a container, running or not."""
 
-from __future__ import annotations
-
 import base64
 import json
 import posixpath

@@ -1,7 +1,5 @@
 """Sessions with the own process of a container, which was created with an open standard input."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 from urllib.parse import quote

@@ -6,8 +6,6 @@ program in the image, and both see the container's mounts. The engine's own arch
 cannot list a folder, and a slow reader blocks every other question about the container.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import uuid

@@ -13,8 +13,6 @@ The engine does not report when it started. Its start time is therefore that of 
 socket, if that is visible.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import socket
@@ -59,7 +57,7 @@ class ExitCauseStore:
         try:
             document = json.loads(self._path(execution_id).read_text())
             return Cause(document["cause"]), str(document["detail"])
-        except (OSError, ValueError, KeyError):
+        except OSError, ValueError, KeyError:
             return None
 
     def forget(self, execution_id: str) -> None:
@@ -226,7 +224,7 @@ def find_engine_start_time(address: str) -> datetime | None:
             file = next((pid_file for pid_file in PID_FILES if pid_file.exists()), PID_FILES[0])
             process = psutil.Process(int(file.read_text()))
         return read_process_start_time(process)
-    except (psutil.Error, OSError, ValueError):
+    except psutil.Error, OSError, ValueError:
         return None
 
 
@@ -236,7 +234,7 @@ def _find_listener_pid(path: str) -> int:
         client.settimeout(NUMBERS.docker_probe_timeout_s)
         try:
             client.connect(path)
-        except (ConnectionRefusedError, FileNotFoundError):
+        except ConnectionRefusedError, FileNotFoundError:
             text = f"the engine takes no connections at {path}"
             raise ExecutorError(Cause.ENGINE_UNREACHABLE, text, transient=True) from None
         size = struct.calcsize("3i")

@@ -1,7 +1,5 @@
 """Finds the container engine, gives every call to it a time-out, and says why it cannot be used."""
 
-from __future__ import annotations
-
 import math
 import os
 import platform

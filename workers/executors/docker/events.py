@@ -1,7 +1,5 @@
 """Watches the engine's events for executions that end."""
 
-from __future__ import annotations
-
 import json
 import threading
 import time

@@ -1,7 +1,5 @@
 """The executor `docker`: runs the containers of one node on one engine."""
 
-from __future__ import annotations
-
 import math
 import os
 import shutil

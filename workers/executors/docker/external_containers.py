@@ -1,7 +1,5 @@
 """Reads what external containers use: containers on the engine that this node did not start and never changes."""
 
-from __future__ import annotations
-
 import logging
 from datetime import UTC, datetime
 

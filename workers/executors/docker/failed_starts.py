@@ -1,7 +1,5 @@
 """Looks at the files of an ended container to tell why its command could not start."""
 
-from __future__ import annotations
-
 import io
 import tarfile
 from contextlib import closing, suppress

@@ -4,8 +4,6 @@ A site that does not run as root can neither read nor delete files that, for exa
 closed to other users.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Turns the GPUs of an allocation into options of a container."""
 
-from __future__ import annotations
-
 import stat
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path

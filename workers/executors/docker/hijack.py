@@ -4,8 +4,6 @@ The SDK reads the head of the answer through a buffer and returns the socket bel
 together with the head. This module therefore speaks the few lines of HTTP itself, on a connection of its own.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket

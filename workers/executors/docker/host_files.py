@@ -4,8 +4,6 @@ The engine passes an archive through several pipes, which takes many times as lo
 open the files, or would not see them as the container does, the caller uses the engine.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Callable, Generator, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Starts one container. It tries the shortest way first, and then supplies what the engine reports as missing."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable, Mapping
@@ -550,7 +548,7 @@ class ContainerLaunch:
         try:
             self._engine.client().remove_container(container, v=True, force=True)
             self._resumptions.drop(self._name)
-        except (APIError, ExecutorError, OSError):
+        except APIError, ExecutorError, OSError:
             # The reconciliation finds a container that stays behind by its label.
             return
 

@@ -4,8 +4,6 @@ The engine's log driver `local` keeps bytes. Containers of release 0.1 use `json
 byte that is not UTF-8 by U+FFFD.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress

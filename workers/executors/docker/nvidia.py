@@ -4,8 +4,6 @@ Either way a container sees the GPUs that its allocation holds, and no others. I
 read `NVIDIA_VISIBLE_DEVICES`, and so does the toolkit, which would obey the image or the ensemble.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The `proxies` of Docker's config.json as variables of containers and builds. The engine itself never reads them."""
 
-from __future__ import annotations
-
 import json
 import logging
 import re

@@ -11,8 +11,6 @@ back, so it only serves while the container runs, and never a reader that needs 
 also gives all pieces of a long line one time, so the last state of a bar gets its time from that copy.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import selectors
@@ -269,7 +267,7 @@ def start_recording(
                     writer.write_pieces(batch)
             writer.write_frames(buffered)
             RECORDER.add(writer)
-        except (OSError, ExecutorError):
+        except OSError, ExecutorError:
             return None
         undo.pop_all()
     return writer

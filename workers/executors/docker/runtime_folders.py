@@ -1,7 +1,5 @@
 """Keeps copies of the site's own programs in folders that containers mount."""
 
-from __future__ import annotations
-
 import hashlib
 import shutil
 from collections.abc import Callable, Mapping

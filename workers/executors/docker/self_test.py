@@ -3,8 +3,6 @@
 The container has no network: the running site proves its firewall itself.
 """
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 import time

@@ -1,7 +1,5 @@
 """Reads responses of the engine that may never end, and ends them from this side."""
 
-from __future__ import annotations
-
 import json
 import queue
 import threading
@@ -30,7 +28,7 @@ class _End:
     error: Exception | None = None
 
 
-def stream_response_items(
+def stream_response_items[T](
     response: requests.Response, items: Iterable[T], stopped: Callable[[], bool], *, poll_s: float = POLL_S
 ) -> Iterator[T]:
     """Yield the `items` that a thread reads from the body, until it ends or `stopped()` is true; then close it."""
@@ -38,7 +36,7 @@ def stream_response_items(
         yield from arrived
 
 
-def stream_response_batches(
+def stream_response_batches[T](
     response: requests.Response, items: Iterable[T], stopped: Callable[[], bool], *, poll_s: float = POLL_S
 ) -> Iterator[list[T]]:
     """Yield the same as lists. Each has the items that have arrived since the last one was asked for."""
@@ -54,7 +52,7 @@ def stream_response_batches(
         response.close()
 
 
-def read_batches_in_thread(
+def read_batches_in_thread[T](
     items: Iterable[T], stopped: Callable[[], bool], end: Callable[[], None], *, poll_s: float = POLL_S
 ) -> Iterator[list[T]]:
     """Yield the `items` that a thread reads, until they end or `stopped()` is true. `end` then ends a read that waits.
@@ -108,7 +106,7 @@ def read_batches_in_thread(
         thread.join()
 
 
-def _drain_queue(inbox: queue.Queue[T | _End], timeout_s: float) -> list[T | _End]:
+def _drain_queue[T](inbox: queue.Queue[T | _End], timeout_s: float) -> list[T | _End]:
     """Return what waits in the inbox. If that is nothing, wait for one item, but not longer than `timeout_s`."""
     batch: list[T | _End] = []
     with suppress(queue.Empty):

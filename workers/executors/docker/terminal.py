@@ -4,8 +4,6 @@ The engine does not end an exec'd process when its connection ends, so this modu
 host if it may, and otherwise through a small script inside the container.
 """
 
-from __future__ import annotations
-
 import secrets
 import socket
 import time

@@ -4,8 +4,6 @@ Each container is looked up on the engine only once. Later readings do not need 
 not delay them.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

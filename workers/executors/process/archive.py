@@ -1,7 +1,5 @@
 """Reads files and folders that a sandbox has written, while it runs or after its end."""
 
-from __future__ import annotations
-
 import os
 import posixpath
 from collections.abc import Generator, Iterator

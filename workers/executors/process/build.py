@@ -1,7 +1,5 @@
 """Turns a request into the document that the shim runs: checks, a private /etc, folders, limits, command line."""
 
-from __future__ import annotations
-
 import hashlib
 import math
 import os

@@ -7,8 +7,6 @@ Version 2 limits the children of a group only while the group itself contains no
 a unit into the group that it delegates, so they are first moved into the child group `site`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -4,8 +4,6 @@ The child imports this file by its name, in an interpreter without packages. As 
 sandbox will see to a private tmpfs, because the unprivileged id that it takes on cannot reach them below a home.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import resource

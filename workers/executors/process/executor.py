@@ -1,7 +1,5 @@
 """The executor of sandboxed processes. Everything it must remember is in the folders of its executions."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

@@ -1,7 +1,5 @@
 """Follows the logs that a shim writes until their end, also when the shim replaces a full file."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Iterator

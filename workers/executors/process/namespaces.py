@@ -1,7 +1,5 @@
 """Says which setting of the kernel keeps users from making the namespaces of a sandbox, and the least that helps."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 from pathlib import Path

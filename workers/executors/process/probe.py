@@ -3,8 +3,6 @@
 The answer is cached, because callers ask every few seconds.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time

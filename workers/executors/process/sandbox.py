@@ -5,8 +5,6 @@ work folder at /work. The command runs as user 65534, has no network except the 
 and cannot create user namespaces, unless bubblewrap is older than 0.8.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -3,8 +3,6 @@
 The shell gets them as text, because the unprivileged id may not be able to read files outside the sandbox.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 INIT: Final = r"""

@@ -5,8 +5,6 @@ standard library. Its argument is the execution's folder, which holds `request.j
 that both need.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import select
@@ -69,7 +67,7 @@ def read_json(path: str) -> dict[str, object]:
     try:
         with open(path, encoding="utf-8") as file:  # noqa: PTH123
             document = json.load(file)
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return {}
     return document if isinstance(document, dict) else {}
 
@@ -82,7 +80,7 @@ def read_count(path: str, key: str) -> int:
                 name, _, value = line.partition(" ")
                 if name == key:
                     return int(value)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         pass
     return 0
 

@@ -6,8 +6,6 @@ DMS_HOME/work/process/<node hash>/<execution>/
     stdout.log[.1] stderr.log[.1]                        etc/ scripts/ work/ root/
 """
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import json
@@ -87,7 +85,7 @@ class ExecutionFolder:
         """Store why the node ends the execution. Only the first cause is stored; return whether this is the one."""
         try:
             handle = os.open(self.path / "wanted.json.new", os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-        except (FileExistsError, FileNotFoundError):
+        except FileExistsError, FileNotFoundError:
             return False
         with os.fdopen(handle, "w") as file:
             json.dump({"cause": cause.value, "detail": detail}, file)

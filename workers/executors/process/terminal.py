@@ -1,7 +1,5 @@
 """Runs a command inside a sandbox: a helper (`joiner`) enters it, and this module holds the input and output."""
 
-from __future__ import annotations
-
 import array
 import fcntl
 import json

@@ -1,7 +1,5 @@
 """Measures what sandboxes use, from their control groups or else from /proc."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from dataclasses import replace

@@ -4,8 +4,6 @@ The agent of QEMU gives the output only when the command has ended. Each request
 the agent has one connection, and several commands may run at the same time.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json
@@ -49,7 +47,7 @@ class GuestAgent:
             if "return" in response:
                 return response["return"]
             detail = str(response["error"]["desc"])[:500]
-        except (ValueError, KeyError, TypeError, RecursionError):
+        except ValueError, KeyError, TypeError, RecursionError:
             detail = (
                 "its guest agent does not answer: the image needs qemu-guest-agent, and time to boot; "
                 "without a command, you get the console"

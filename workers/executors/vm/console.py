@@ -1,7 +1,5 @@
 """The serial console of a guest as a terminal: the input and the output of its container."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from contextlib import suppress

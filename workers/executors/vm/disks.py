@@ -1,7 +1,5 @@
 """Checks the images of a guest's disks before its start, by the rules with which `start-guest` refuses them."""
 
-from __future__ import annotations
-
 import struct
 from pathlib import Path
 from typing import Final

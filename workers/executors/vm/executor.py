@@ -1,7 +1,5 @@
 """The executor `vm`: containers with QEMU, which otherwise live like those of the executor `docker`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from dataclasses import replace
 from functools import cached_property

@@ -3,8 +3,6 @@
 Their format: https://gitlab.com/qemu-project/qemu/-/blob/master/docs/interop/firmware.json
 """
 
-from __future__ import annotations
-
 import json
 import platform
 from collections.abc import Sequence
@@ -58,6 +56,6 @@ def _parse_descriptor(file: Path) -> UefiFirmware | None:
                 for target in document["targets"]
             )
         )
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return None
     return firmware if fits and firmware.code.is_file() and firmware.variables.is_file() else None

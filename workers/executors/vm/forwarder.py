@@ -3,8 +3,6 @@
 A small container beside QEMU's runs `forwarder_program.py`. It shares that one's processes, and so ends with it.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 from typing import Final

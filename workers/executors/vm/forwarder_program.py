@@ -4,8 +4,6 @@ QEMU needs a socket for each port, and would be slow with all of them. The rule 
 for which there is none. It runs on the standard library alone. The numbers are those of `nfnetlink_log.h`.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import socket

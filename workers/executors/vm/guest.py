@@ -5,8 +5,6 @@ guest's network is a part of the container's, so it reaches what a container of 
 ports of the container.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Gathers the files of the image `dms.local/vm:1`: the machine's own QEMU, with the program that starts a guest."""
 
-from __future__ import annotations
-
 import platform
 import shutil
 from functools import cache

@@ -4,8 +4,6 @@ The sandbox has no network, so these guests have none either: no ports, no names
 read. Commands work through the guest agent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from dataclasses import replace
 from pathlib import Path

@@ -4,8 +4,6 @@ The image has a name that only the site gives, and belongs to its owner alone. I
 and everything else that the ensemble says about it are the same.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import defaultdict

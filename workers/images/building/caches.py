@@ -9,8 +9,6 @@ They lie among the owner's volumes, so that they are measured, listed and counte
 so it cannot put a link in the place of the folder that the engine mounts.
 """
 
-from __future__ import annotations
-
 import fcntl
 import logging
 import os

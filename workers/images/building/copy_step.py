@@ -1,7 +1,5 @@
 """Carries out COPY and ADD as BuildKit does. The node puts the layer together, and the engine adds it to the image."""
 
-from __future__ import annotations
-
 import io
 import posixpath
 import tarfile

@@ -1,7 +1,5 @@
 """Gives the steps of a build access to files: those of its folder and of images, and room for new ones."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

@@ -1,7 +1,5 @@
 """An archive that a build puts together, to add it to an image or to mount it."""
 
-from __future__ import annotations
-
 import hashlib
 import posixpath
 import tarfile

@@ -1,7 +1,5 @@
 """The output of a build, with which the log of the attempt begins."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Carries out RUN with its mounts. The image keeps nothing of them, not even the empty places at which they were."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import posixpath

@@ -1,7 +1,5 @@
 """Carries out the instructions of a Dockerfile, stage by stage."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections import ChainMap

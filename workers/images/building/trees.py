@@ -1,7 +1,5 @@
 """Reads the files of the uploaded folder and of an image in the same way. Links never lead out of either."""
 
-from __future__ import annotations
-
 import base64
 import json
 import posixpath

@@ -1,7 +1,5 @@
 """Measures what a command of a build writes."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Such a container has the rights, the limits and the network of the allocation, a
 The engine's own builder could limit neither its rights nor its processes.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -4,8 +4,6 @@ Such a bridge has a name with the node's prefix, and a latch: the engine makes i
 after each restart of the machine. It gets the address, and so its way out, only when the table is loaded.
 """
 
-from __future__ import annotations
-
 from ipaddress import IPv4Network
 from typing import Final
 

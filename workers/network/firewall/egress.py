@@ -1,7 +1,5 @@
 """Tells an executor the egress of a deployment whose networks are made before any start."""
 
-from __future__ import annotations
-
 from django.conf import settings
 
 from deployments.access.firewall.selectors import compute_deployment_egress

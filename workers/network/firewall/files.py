@@ -1,7 +1,5 @@
 """The files in which all processes of a node find the egress of each deployment, and what the table holds now."""
 
-from __future__ import annotations
-
 import json
 import uuid
 from collections.abc import Mapping
@@ -72,7 +70,7 @@ class FirewallStore:
             return LoadedTable(**json.loads(self._loaded.read_text()))
         except FileNotFoundError:
             return None
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             return LoadedTable()
 
     def record_table_state(self, loaded: LoadedTable | None) -> None:

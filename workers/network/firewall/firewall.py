@@ -1,7 +1,5 @@
 """The firewall as the executor uses it: no container of a guarded deployment starts before the table covers it."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Writes the node's table in the language of nftables, and finds in a machine's listings what the table must close."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re

@@ -1,7 +1,5 @@
 """Keeps the node's table in step with its networks, their orders and the machine's addresses."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """The two ways to the watchdog's shell. Each sends it a script, and yields what it prints from then on."""
 
-from __future__ import annotations
-
 import os
 import select
 from collections.abc import Generator

@@ -4,8 +4,6 @@ Silence alone proves nothing: another firewall may hide the machine and leave th
 must answer the machine, must not answer the guest, and the table's counter must move.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterable
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """Applies the owner's rules to running deployments, proves the firewall from time to time, and stores the result."""
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

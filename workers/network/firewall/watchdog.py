@@ -4,8 +4,6 @@ It runs in a container whose only right is NET_ADMIN, so the site needs no root.
 command to it takes milliseconds, and it guards the table also while the site is down.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import uuid

@@ -3,8 +3,6 @@
 Its process only sleeps. The kernel forwards by the rules in its network namespace, which end with the container.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 from contextlib import suppress

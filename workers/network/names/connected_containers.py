@@ -1,7 +1,5 @@
 """Reads from the engine which containers are in the networks of a deployment, and to which names they answer."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress

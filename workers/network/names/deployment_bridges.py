@@ -3,8 +3,6 @@
 They are never passed on. Their labels say whose they are, so nothing about them is stored.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection, Iterable
 from contextlib import suppress

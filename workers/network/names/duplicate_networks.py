@@ -4,8 +4,6 @@ Such an engine refuses a name only when its first network is complete. So a requ
 may both succeed. From then on the engine answers each call with that name by "ambiguous".
 """
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 from typing import cast

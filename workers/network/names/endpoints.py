@@ -1,7 +1,5 @@
 """Gives a new container its place in the deployment's networks, and its names when it is ready for them."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping, Sequence
 from ipaddress import IPv4Network

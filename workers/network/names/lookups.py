@@ -4,8 +4,6 @@ A container that starts beside a router has it as its first name server, and the
 does not know. The name servers of a running container cannot change, so rules in its namespace translate their address.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Remembers this machine's part of each deployment that has a router here. A start reads it, and needs no plan."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Network

@@ -1,7 +1,5 @@
 """Makes the names of a deployment lead where its layout says, and takes a leaving container out of service."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence

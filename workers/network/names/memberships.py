@@ -3,8 +3,6 @@
 `join` compares the plan with the engine and never asks what has happened, so each call also mends.
 """
 
-from __future__ import annotations
-
 import hashlib
 import time
 from collections.abc import Iterator, Mapping, Sequence

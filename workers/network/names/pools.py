@@ -4,8 +4,6 @@ The engine gives a free address to whoever comes next. A neighbour may still use
 once, so the node chooses the addresses itself, from the half of the network that the engine leaves alone.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager
@@ -140,7 +138,7 @@ class AddressPools:
         """Return an address pool, or an empty one."""
         try:
             stored = json.loads((self._folder / name).read_text())
-        except (FileNotFoundError, ValueError):
+        except FileNotFoundError, ValueError:
             return AddressPool()
         entries = [AddressAssignment(**fields) for fields in stored["entries"]]
         return AddressPool(stored["network"], stored["range"], entries, stored.get("fixed", []))

@@ -5,8 +5,6 @@ is a JSON list of steps, each the name of a function in `STEPS` with its argumen
 kernel's `nf_tables.h`, `nfnetlink_conntrack.h`, `rtnetlink.h` and `inet_diag.h`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket

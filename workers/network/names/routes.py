@@ -1,7 +1,5 @@
 """Judges a subnet that an ensemble has chosen. A bridge takes its addresses away from the whole machine."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from contextlib import suppress

@@ -5,8 +5,6 @@ pool is used up or the machine needs it, the engine's ranges serve. The engine t
 the node lets it choose one range, and divides that among many networks.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 from collections.abc import Callable, Iterable

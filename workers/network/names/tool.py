@@ -1,7 +1,5 @@
 """Runs `program.py` in the network namespace of a container. It has no right but over that namespace."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Creates the container of a router, connects it, sends it settings and reads its state."""
 
-from __future__ import annotations
-
 import hashlib
 import time
 from collections.abc import Callable, Mapping, Sequence

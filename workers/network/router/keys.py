@@ -1,7 +1,5 @@
 """Keeps the key and the UDP port of each router, because the configuration of a client cannot follow a change."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """Keeps one router for each deployment whose private network reaches beyond this machine."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial

@@ -34,7 +34,7 @@ def connect(address: str, port: int, timeout_s: float) -> None:
     os.kill(1, signal.SIGUSR1)
     try:
         link = socket.create_connection((address, port), timeout_s)
-    except (socket.gaierror, UnicodeError):
+    except socket.gaierror, UnicodeError:
         os.write(1, bytes([errno.EHOSTUNREACH]))
         return
     except OSError as error:

@@ -5,8 +5,6 @@ container joins the network namespace of the container there, and runs `program.
 has no rights and ends by itself, so all processes of the site may share it and none has to clean up.
 """
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import os
@@ -69,7 +67,7 @@ class Tunnels:
         stream.settimeout(timeout_s + self._engine.client().timeout)
         try:
             first = next(output)
-        except (StopIteration, OSError):
+        except StopIteration, OSError:
             raise build_unreachable_error("the tunnel through the engine did not open") from None
         if first[0]:
             raise OSError(first[0], os.strerror(first[0]))

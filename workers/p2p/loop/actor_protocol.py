@@ -5,8 +5,6 @@ identify it. A receiver that refuses a request without a signed answer writes a 
 request. Nodes of the original neither write nor read there.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json
@@ -163,7 +161,7 @@ class ActorProtocol:
         try:
             document = json.loads(data)
             host, behavior = str(document["from"]["addr"]["host"]), str(document["be"])
-        except (ValueError, KeyError, TypeError, RecursionError):
+        except ValueError, KeyError, TypeError, RecursionError:
             self.penalize(peer_id, "format")
             return SiteResponse(problem=Refusal("invalid_message", "this is not an envelope").to_problem())
         if host != peer_id:
@@ -179,7 +177,7 @@ class ActorProtocol:
         if waiting is not None:
             try:
                 waiting.send_nowait(data)
-            except (trio.WouldBlock, trio.BrokenResourceError):
+            except trio.WouldBlock, trio.BrokenResourceError:
                 logger.debug("an answer of %s came twice", peer_id)
             return SiteResponse()
         if self.get_ban_remaining_s(peer_id) > 0:
@@ -215,7 +213,7 @@ class ActorProtocol:
             inbox = str(document["to"].get("addr", {}).get("inbox") or ROOT_INBOX)
             reply_to = str(document.get("opt", {}).get("cont", ""))
             own_inbox = str(document["from"]["addr"].get("inbox") or ROOT_INBOX)
-        except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
+        except ValueError, KeyError, TypeError, AttributeError, RecursionError:
             raise Refusal("invalid_message", "the message to send is not an envelope") from None
         if len(envelope) > NUMBERS.p2p_message_max_bytes:
             raise Refusal(

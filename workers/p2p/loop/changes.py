@@ -1,7 +1,5 @@
 """Tells the site when its peers have changed: connections, bans and refused messages."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Hashable

@@ -1,7 +1,5 @@
 """The loop's side of `workers.p2p.control`: answers questions of the site's other processes."""
 
-from __future__ import annotations
-
 import functools
 import json
 import logging

@@ -5,8 +5,6 @@ streams at a time, and a peer that opens one and stays silent keeps its place. I
 protocol's name. This one stores nothing, makes room for new streams, and uses the protocol name of the original.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

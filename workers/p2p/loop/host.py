@@ -10,8 +10,6 @@ These settings differ from the library's defaults:
 * Peers may open half of the connections. The library reserves some for this host only together with that search.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import logging

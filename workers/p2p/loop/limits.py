@@ -1,7 +1,5 @@
 """Limits of the host's process: its open files, and the memory for messages that it handles."""
 
-from __future__ import annotations
-
 import logging
 import resource
 from collections.abc import Awaitable, Callable, Iterator

@@ -1,7 +1,5 @@
 """The trio loop: runs one libp2p host from start to end, and answers questions of the site's other processes."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The port through which the loop calls the site, each time in a thread; `workers.p2p.site` implements it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Facts about peers for the site's other processes: connections, topics, scores, the DHT, and observed addresses."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime

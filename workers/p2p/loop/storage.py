@@ -1,7 +1,5 @@
 """Scores and bans, kept over a restart in a JSON file. An unreadable file is replaced."""
 
-from __future__ import annotations
-
 import json
 import logging
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Frames of messages on a stream: eight bytes of length, little-endian, then the message."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 LENGTH_BYTES = 8

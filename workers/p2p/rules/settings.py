@@ -8,8 +8,6 @@ DMS_P2P_MDNS       on or off: find sites on the local network; by default on, ex
 DMS_P2P_SWARM_KEY  the file with the key of a private network; default swarm.key in DMS_HOME/secrets
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A check has a limit for its total time, which a slow stream of bytes cannot exte
 TCP checks only connect to the allocation's own address. They do not follow redirects or use proxies.
 """
 
-from __future__ import annotations
-
 import http.client
 import socket
 import time
@@ -80,7 +78,7 @@ def run_health_check(
             return _check_http(target.spec, endpoint, open_stream, started_at)
         label = f"tcp {target.spec.port}"
         return _check_tcp(target.spec, open_stream, started_at)
-    except (TimeoutError, CommandTimeoutError):
+    except TimeoutError, CommandTimeoutError:
         return HealthCheckResult(
             False, f"{label} -> no answer within {health.format_check_duration(timeout_s)}"
         )

@@ -1,7 +1,5 @@
 """A connection to an allocation's own address, with one deadline and one limit of bytes for all of its traffic."""
 
-from __future__ import annotations
-
 import array
 import fcntl
 import io

@@ -1,7 +1,5 @@
 """Explains a refused connection: by default, many servers listen only on their container's loopback address."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 import sys

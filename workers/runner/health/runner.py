@@ -4,8 +4,6 @@ The thread remembers the health of each allocation and writes changes to the dat
 there. If the database cannot be read, no check is made until its rows have been read again.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 import threading

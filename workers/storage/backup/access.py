@@ -1,7 +1,5 @@
 """Opens the site's repository on the host node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

@@ -4,8 +4,6 @@ Every method raises Refusal in plain words, and Interrupted when the worker stop
 in the environment and in private files: every user of the machine can read command lines.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import os
@@ -152,7 +150,7 @@ class Restic:
                     datetime.fromisoformat(document["mtime"]),
                 )
 
-    def dump(self, snapshot: str, path: str) -> Generator[bytes, None, None]:
+    def dump(self, snapshot: str, path: str) -> Generator[bytes]:
         """Yield the content of a file (/ROOT/..), or a folder as a tar archive."""
         return self._stream_output("dump", "--", snapshot, path)
 
@@ -201,7 +199,7 @@ class Restic:
         cwd: Path | None = None,
         within_s: float | None = None,
         unread: list[str] | None = None,
-    ) -> Generator[bytes, None, None]:
+    ) -> Generator[bytes]:
         """Yield what restic prints. A locked repository is freed of the locks of dead programs, and waited for."""
         until = time.monotonic() + NUMBERS.backup_lock_wait_s
         for retries in itertools.count():

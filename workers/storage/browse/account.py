@@ -1,7 +1,5 @@
 """Finds a user in the files of a container, as the engine does for a command in it."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 Each message has its length in four bytes, and each request gets one answer. So all clients share one stream.
 """
 
-from __future__ import annotations
-
 import os
 import selectors
 import socket

@@ -3,8 +3,6 @@
 A request is a line of JSON with `do` and `path`; the content of a file follows its line. Each gets one answer.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -1,7 +1,5 @@
 """Finds files by their names below a folder, in one request, however many other files there are."""
 
-from __future__ import annotations
-
 import fnmatch
 import heapq
 import json

@@ -1,7 +1,5 @@
 """Brings files to the disk before their only other copy is deleted."""
 
-from __future__ import annotations
-
 import itertools
 import os
 from collections.abc import Iterable, Iterator

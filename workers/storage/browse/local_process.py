@@ -1,7 +1,5 @@
 """Runs the program that works on files as a process of this machine."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

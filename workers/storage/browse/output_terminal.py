@@ -1,7 +1,5 @@
 """A terminal whose output this process generates, for work on files that needs no program."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Generator
 

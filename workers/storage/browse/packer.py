@@ -1,7 +1,5 @@
 """Makes a tar archive of a file or folder, and follows no link in it."""
 
-from __future__ import annotations
-
 import os
 import tarfile
 from collections.abc import Callable, Iterator

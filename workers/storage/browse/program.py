@@ -16,8 +16,6 @@ Lines on stderr name what was left out.
 The file systems of the kernel, such as /proc, stay closed: their links lead anywhere.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

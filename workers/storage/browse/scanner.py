@@ -4,8 +4,6 @@ The input is one line of JSON, a `ScanRequest`. The first line of the output has
 Each further line is a `ScannedEntry`. A file's content follows its line, and then comes a line with its verdict.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os
@@ -74,7 +72,7 @@ class Scanner:
         for position, place in enumerate(places):
             try:
                 top = self._tree.require_entry(place)
-            except (FileOperationError, OSError):
+            except FileOperationError, OSError:
                 continue
             if top.name != ".":  # the whole container is no result
                 yield from self._scan_tree(top.folder, top.name, str(position))
@@ -101,7 +99,7 @@ class Scanner:
                 elif entry.kind == "folder" and status.st_dev not in self._tree.closed:
                     levels.append(_list_children(os.open(name, FOLDER, dir_fd=folder), path))
                     yield _encode_entry(_describe_entry(path, "folder", status))
-            except (FileOperationError, OSError):
+            except FileOperationError, OSError:
                 yield _encode_entry({"path": path, "type": UNREADABLE})
 
     def _scan_file(self, entry: FolderEntry, status: os.stat_result, path: str) -> Iterator[bytes]:

@@ -3,8 +3,6 @@
 The image needs no program for it. The protocol is draft-ietf-secsh-filexfer-02; OpenSSH's file PROTOCOL has the rest.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import itertools

@@ -1,7 +1,5 @@
 """Works on the files of a volume, and on the results of an allocation that has ended."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -4,8 +4,6 @@ The program reserves space from its node before it writes, with one line of JSON
 `workers.storage.reservation` is the other side.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import select
@@ -157,7 +155,7 @@ def open_space(
     connection = socket.socket(socket.AF_UNIX)
     try:
         connection.connect(address)
-    except (FileNotFoundError, ConnectionRefusedError):
+    except FileNotFoundError, ConnectionRefusedError:
         connection.close()
         return fixed
     return ReservedSpace(connection, fixed.free_bytes, alive)

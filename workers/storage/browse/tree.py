@@ -4,8 +4,6 @@ Links are followed only within the folder. Each step of a path is opened from th
 can lead outside by replacing a folder with a link at the same time.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterator
@@ -118,7 +116,7 @@ def sync_file_system(folder: int) -> bool:
         import ctypes
 
         return bool(ctypes.CDLL(None).syncfs(folder) == 0)
-    except (ImportError, AttributeError):  # an interpreter may lack ctypes, and only Linux has this call
+    except ImportError, AttributeError:  # an interpreter may lack ctypes, and only Linux has this call
         os.sync()
         return True
 

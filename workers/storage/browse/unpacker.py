@@ -4,8 +4,6 @@ It writes only below its folder, and follows no link there. It makes no device a
 bit, and gives further names only to files of the same archive. A file is whole before it replaces another one.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import stat

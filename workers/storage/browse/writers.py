@@ -1,7 +1,5 @@
 """Finds out whether a running job has finished writing a file."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import re

@@ -7,8 +7,6 @@ the innermost folder, so it cannot put a link in the place of the folder that th
 because programs close their files to other users.
 """
 
-from __future__ import annotations
-
 import errno
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Clears the unused caches that nobody needs any more, or whose space is needed."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from datetime import timedelta

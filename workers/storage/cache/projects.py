@@ -1,7 +1,5 @@
 """Deletes the copies of projects that nobody needs any more, or whose space is needed while their cache is in use."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from django.conf import settings

@@ -6,8 +6,6 @@ PYTHONPYCACHEPREFIX, TORCH_EXTENSIONS_DIR, NUMBA_CACHE_DIR and HF_DATASETS_CACHE
 those too, and Hugging Face's token.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import PurePosixPath

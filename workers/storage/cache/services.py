@@ -1,7 +1,5 @@
 """Protects a cache while jobs use it, and clears it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

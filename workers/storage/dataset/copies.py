@@ -1,7 +1,5 @@
 """The copies of datasets on this machine: where a start finds one, and when it goes."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """The host node's work on the datasets of one owner: it reads volumes into versions, and deletes withdrawn ones."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 import time

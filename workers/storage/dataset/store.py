@@ -6,8 +6,6 @@
 `bundles/<digest>/places` says where in the tree each chunk lies. Only the site decides who mounts a bundle here.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sqlite3

@@ -1,7 +1,5 @@
 """Writes the files of any source into a folder: resumes them, verifies them, and protects what is already there."""
 
-from __future__ import annotations
-
 import fcntl
 import filecmp
 import hashlib
@@ -264,7 +262,7 @@ def _inherit_owner(path: Path) -> None:
 def _read_receipt(file: Path) -> Receipt | None:
     try:
         origin, version, stamp = os.getxattr(file, RECEIPT_ATTRIBUTE).decode().split()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return Receipt(origin, version, stamp)
 

@@ -1,7 +1,5 @@
 """Makes an image with Python into `dms.local/fetch:1`: it gets this package, and the site's own clients."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Iterable
 from importlib import metadata

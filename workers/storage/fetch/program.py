@@ -3,8 +3,6 @@
 Its only credential is the variable FETCH_SECRET. No client looks for others, in files or at a metadata address.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import signal

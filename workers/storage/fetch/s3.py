@@ -1,7 +1,5 @@
 """The objects of an S3 bucket as a source. It needs no right but to read them, and for a prefix to list them."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

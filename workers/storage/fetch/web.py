@@ -1,7 +1,5 @@
 """The sources that are read by plain HTTP: one address, or a repository of a Hugging Face hub."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager

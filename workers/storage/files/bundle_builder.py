@@ -1,7 +1,5 @@
 """Makes a bundle of tar archives, such as that of a volume."""
 
-from __future__ import annotations
-
 import os
 import tarfile
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Gives chunks of files to a worker node of this site. This host node gets them from the other site if need be."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial

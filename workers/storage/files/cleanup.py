@@ -1,7 +1,5 @@
 """Deletes uploaded files that no deployment uses any more."""
 
-from __future__ import annotations
-
 import time
 
 from django.conf import settings

@@ -1,7 +1,5 @@
 """The uploaded folder from which an image is built."""
 
-from __future__ import annotations
-
 import os
 import tarfile
 from collections.abc import Callable, Iterator, Mapping, Sequence

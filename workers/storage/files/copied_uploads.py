@@ -4,8 +4,6 @@ The copy is made at each start, so it leaves those volumes out: their files are 
 folder only while it is new.
 """
 
-from __future__ import annotations
-
 import os
 import posixpath
 from collections.abc import Callable, Iterator, Sequence

@@ -4,8 +4,6 @@ They lie beside the uploaded files that belong to the node itself: `web/<checksu
 where it ended, also after a restart of the worker.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import time

@@ -1,7 +1,5 @@
 """Gets the chunks of a bundle that a store lacks. Each one that has arrived stays, so a broken fetch resumes."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field

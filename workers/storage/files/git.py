@@ -4,8 +4,6 @@ The site speaks to the server itself, because `git` would connect to any address
 `git` then only reads what has arrived. Nothing is checked out, so no path, link or hook of the repository matters here.
 """
 
-from __future__ import annotations
-
 import base64
 import os
 import posixpath

@@ -1,7 +1,5 @@
 """Measures the results and logs that the work of other sites has stored on this machine, for the ledger."""
 
-from __future__ import annotations
-
 from django.db.models import Max
 
 from capabilities.models import Identity

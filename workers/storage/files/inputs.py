@@ -5,8 +5,6 @@ copy of its own. Where the allocation mounts a volume at the same place, the fil
 An older volume gets them by a merge.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -273,7 +271,7 @@ def find_chunk_source(allocation: Allocation) -> ChunkSource | None:
     return OrchestratorSource(allocation) if allocation.deployment.site else None
 
 
-def _fetch_for_start(
+def _fetch_for_start[Result](
     request: ExecutionRequest,
     allocation: Allocation,
     store: BundleStore,
@@ -297,7 +295,7 @@ def _fetch_for_start(
         ) from None
 
 
-def fetch_bundle_and_run(
+def fetch_bundle_and_run[Result](
     store: BundleStore,
     digest: str,
     source: ChunkSource | None,

@@ -1,7 +1,5 @@
 """Deletes a folder to which a workload has written."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Only that person's files count. Otherwise the speed of a start would show what somebody else has.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 from collections.abc import Callable, Collection, Iterable, Iterator

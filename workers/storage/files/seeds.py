@@ -4,8 +4,6 @@ The record is a line with the bundle's digest and the uid and gid of the workloa
 a merge is under way, the same follows for its bundle: each file is then that of either.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -49,7 +47,7 @@ def read_volume_seeds(volume: Path) -> list[Seed]:
                 if not _is_entry(line):
                     digest, uid, gid = (*line.decode().split(), "0", "0")[:3]
                     seeds.append(Seed(record, offset, digest, (int(uid), int(gid))))
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return []
     return seeds if all(is_digest(seed.digest) for seed in seeds) else []
 

@@ -1,7 +1,5 @@
 """Where a node gets the chunks that it lacks: from the site that orchestrates the deployment, or from its host node."""
 
-from __future__ import annotations
-
 import base64
 import logging
 from collections.abc import Iterator, Mapping, Sequence

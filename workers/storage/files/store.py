@@ -16,8 +16,6 @@ by its name, which begins with a dot. Owners share no chunks: whoever guesses a 
 If the site has a storage, the folder is a cache: a chunk is there before it is confirmed, and a miss reads from there.
 """
 
-from __future__ import annotations
-
 import fcntl
 import heapq
 import mmap
@@ -173,7 +171,7 @@ class BundleStore:
         place.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         try:
             place.hardlink_to(other.root / place.relative_to(self.root))
-        except (FileExistsError, FileNotFoundError):  # another process has just stored or deleted it
+        except FileExistsError, FileNotFoundError:  # another process has just stored or deleted it
             return place.exists()
         self._record_size(place.stat().st_size)
         return True

@@ -1,7 +1,5 @@
 """Stores a tar archive that somebody uploads, plain or gzipped, as a bundle while it arrives."""
 
-from __future__ import annotations
-
 import gzip
 import io
 import posixpath

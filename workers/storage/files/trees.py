@@ -1,7 +1,5 @@
 """Bundles as files again: a folder that containers mount, or an archive that is unpacked inside one."""
 
-from __future__ import annotations
-
 import os
 import posixpath
 import shutil

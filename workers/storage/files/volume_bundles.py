@@ -4,8 +4,6 @@ The volume follows the latest instance that runs with it. Several may do so: cop
 a successor with `order: start-first`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Talks to the program that changes single files of a volume, which may need root for that."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace

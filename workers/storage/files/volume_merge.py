@@ -3,8 +3,6 @@
 Only paths at which the bundles differ are looked at. Each step is atomic, and a repetition finds it done.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import posixpath

@@ -4,8 +4,6 @@ The node reaches more than a container does: its own loopback addresses, the net
 service of a cloud. A download therefore connects only to public addresses, whatever a name or a redirection says.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import ssl
@@ -67,7 +65,7 @@ class PublicAddressBackend(httpcore.SyncBackend):
         for address in usable[:-1]:
             try:
                 return super().connect_tcp(address, port, timeout, local_address, socket_options)
-            except (httpcore.ConnectError, httpcore.ConnectTimeout):
+            except httpcore.ConnectError, httpcore.ConnectTimeout:
                 continue
         return super().connect_tcp(usable[-1], port, timeout, local_address, socket_options)
 

@@ -1,7 +1,5 @@
 """Grants disk space to one upload, step by step, against fresh measurements and the reservations of all others."""
 
-from __future__ import annotations
-
 import time
 import uuid
 from collections.abc import Collection

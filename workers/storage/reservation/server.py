@@ -1,7 +1,5 @@
 """Starts the program of an upload with a socket, at which a thread answers its requests for disk space."""
 
-from __future__ import annotations
-
 import errno
 import json
 import socket

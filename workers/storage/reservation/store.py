@@ -4,8 +4,6 @@ A reservation allows writing until a certain time. It counts until a measurement
 it. So nothing has to be renewed or cleaned up when an upload stalls or its process dies.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The place to which an upload writes, and the limits that hold there."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field

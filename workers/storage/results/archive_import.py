@@ -1,7 +1,5 @@
 """Reads the entries of a tar archive into a version of results."""
 
-from __future__ import annotations
-
 import io
 import tarfile
 from collections.abc import Callable

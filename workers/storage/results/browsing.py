@@ -1,7 +1,5 @@
 """Looks at, reads and packs stored results, as `workers.storage.browse.program` does with the files of a container."""
 
-from __future__ import annotations
-
 import json
 import os
 import posixpath

@@ -1,7 +1,5 @@
 """Builds the bundle of one version of results, whether its files come from a container, a scan or an archive."""
 
-from __future__ import annotations
-
 import json
 import os
 import posixpath

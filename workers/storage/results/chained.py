@@ -1,7 +1,5 @@
 """Makes one bundle of the results of allocations, for the work that has waited for them."""
 
-from __future__ import annotations
-
 import os
 import posixpath
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Decides which files in a job's folder are results, for the ensemble field `keep_changes`."""
 
-from __future__ import annotations
-
 import os
 import posixpath
 from collections.abc import Iterable, Mapping, Sequence

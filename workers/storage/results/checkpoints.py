@@ -1,7 +1,5 @@
 """Chooses the version of a job's results with which its next attempt continues."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from capabilities.rules.statements import Statement

@@ -5,8 +5,6 @@
 A migration has made a row without a digest for each. An archive is deleted last, so an interruption loses nothing.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import posixpath

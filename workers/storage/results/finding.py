@@ -1,7 +1,5 @@
 """Finds the version of an allocation's results that people get, and says whether it is still on its way."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 from capabilities.config.numbers import NUMBERS

@@ -4,8 +4,6 @@
 stay until their deployment is deleted.
 """
 
-from __future__ import annotations
-
 import io
 import json
 import os
@@ -68,7 +66,7 @@ def open_execution_packer(
     output = _stream_packed_path(executor, execution_id, path, top, withheld)
     try:
         next(output)
-    except (InvalidArchiveError, StopIteration):
+    except InvalidArchiveError, StopIteration:
         raise ExecutorError(Cause.GONE, f"{path} cannot be read") from None
     return OutputTerminal(output, (InvalidArchiveError, ExecutorError))
 

@@ -3,8 +3,6 @@
 Nothing is restored where a volume is mounted, because the volume has its own files, which may be newer.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import posixpath

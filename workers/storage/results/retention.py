@@ -1,7 +1,5 @@
 """Frees the disk of versions that are no longer needed. `deployments.storage.results.retention` says which."""
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Stores the results of an attempt when it ends, also after a failure."""
 
-from __future__ import annotations
-
 import logging
 import os
 import posixpath

@@ -5,8 +5,6 @@ its version of the previous snapshot, or is left out. It may be about to replace
 keeps the files that the job has deleted. Only a growing log is taken while it changes.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator, Sequence

@@ -5,8 +5,6 @@
 They are inside the owner's volume `.files`, so they count toward the same limits as uploads.
 """
 
-from __future__ import annotations
-
 import hashlib
 from pathlib import Path
 from typing import Final

@@ -8,8 +8,6 @@ Beside the newest snapshot, its folder has:
     snapshot.json    the `Snapshot` on which the next one builds
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os
@@ -199,10 +197,10 @@ def _read_stdout(terminal: Terminal) -> Iterator[bytes]:
             yield data
 
 
-def _read_state(path: Path, kind: type[State]) -> State | None:
+def _read_state[State](path: Path, kind: type[State]) -> State | None:
     try:
         return TypeAdapter(kind).validate_python(json.loads(path.read_bytes()))
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return None
 
 

@@ -1,7 +1,5 @@
 """The place of results in their owner's store of chunks, and the deletion of versions."""
 
-from __future__ import annotations
-
 import json
 import os
 import threading

@@ -4,8 +4,6 @@ They travel sealed for the key of the node that asks. If another site does not a
 attempt before are used; a first start waits.
 """
 
-from __future__ import annotations
-
 import base64
 from dataclasses import replace
 
@@ -130,7 +128,7 @@ def _fetch_from_orchestrator(allocation: Allocation) -> SecretValues:
 def _unseal(sealed: bytes) -> SecretValues:
     try:
         return unseal_secret_values(sealed)
-    except (InvalidKeyError, ValueError):
+    except InvalidKeyError, ValueError:
         raise Refusal("bad_answer", "the answer is not sealed for the key of this node", status=502) from None
 
 

@@ -7,8 +7,6 @@ In a volume, `authorized_keys` outlives the container. So each added line ends w
 next container can tell a former key from one that a person has added.
 """
 
-from __future__ import annotations
-
 import io
 import posixpath
 import re

@@ -1,7 +1,5 @@
 """Where an allocation has its secrets as files. The work on files returns these to nobody."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import PurePosixPath
 

@@ -1,14 +1,12 @@
 """Calls a storage, and refuses in time if it is silent. A call into a folder whose server is gone never returns."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import lru_cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 from django.core.files.base import ContentFile
 
@@ -24,8 +22,8 @@ from workers.storage.site.folder import FolderStorage
 if TYPE_CHECKING:
     from workers.storage.site.s3 import S3Storage
 
-Backend: TypeAlias = "FolderStorage | S3Storage"
-StorageOperation: TypeAlias = Callable[[Backend], object]
+type Backend = "FolderStorage | S3Storage"
+type StorageOperation = Callable[[Backend], object]
 # A mount point without its share lacks this file, and must not get files in the share's place.
 MARKER_FILE: Final = "in-use"
 POLL_S: Final = 0.2

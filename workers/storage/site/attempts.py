@@ -5,8 +5,6 @@
 A copy in the home has the time of the original, so the newer of two is known and retention counts from the same day.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -5,8 +5,6 @@
 A bundle gets its file after all its chunks, and loses it before them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

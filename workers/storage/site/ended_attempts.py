@@ -1,7 +1,5 @@
 """Takes what ended attempts have left to the site's storage. Worker nodes cannot open it, so the site asks them."""
 
-from __future__ import annotations
-
 import logging
 from datetime import datetime, timedelta
 from typing import Final

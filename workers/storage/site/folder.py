@@ -1,7 +1,5 @@
 """Django's `Storage` in a folder that all hosts mount."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

@@ -3,8 +3,6 @@
 The rows say where each file is, so a move that was killed goes on with the next turn, and readers never wait for it.
 """
 
-from __future__ import annotations
-
 import io
 import logging
 import time
@@ -133,7 +131,7 @@ def _list_allocations_with_files(now: datetime, *, full_scan: bool) -> list[Allo
     return [row for row in rows.iterator() if row.deployment_id in local_ids]
 
 
-def _iterate_with_progress(label: str, things: Sequence[Thing]) -> Iterator[Thing]:
+def _iterate_with_progress[Thing](label: str, things: Sequence[Thing]) -> Iterator[Thing]:
     report = _build_progress_reporter()
     for number, thing in enumerate(things):
         report(f"{label}: {number:,} of {len(things):,}")
@@ -177,7 +175,7 @@ def _drain_former_storage(former: SiteStorage) -> None:
     try:
         with transaction.atomic():
             forgotten, _ = still_former.delete()
-    except (ProtectedError, IntegrityError):
+    except ProtectedError, IntegrityError:
         return  # a write that began before the move has ended there; the next turn takes it
     if forgotten:
         with suppress(StorageUnavailableError):

@@ -1,7 +1,5 @@
 """Writes, reads and deletes the objects of the site's storage, and keeps their rows true."""
 
-from __future__ import annotations
-
 import io
 import os
 import secrets

@@ -1,7 +1,5 @@
 """Django's `Storage` on S3. Only a site that uses S3 imports this module, and with it the library."""
 
-from __future__ import annotations
-
 import io
 import re
 from collections.abc import Iterator

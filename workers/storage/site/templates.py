@@ -4,8 +4,6 @@ The file `.stored.json` there has the hash that each had when home and storage l
 has changed. An empty archive says that somebody has removed the entry, which a home that was away has to learn.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os
@@ -88,7 +86,7 @@ def _load_stored_digests() -> dict[str, str]:
 def _read_synced_digests() -> dict[str, str]:
     try:
         return dict(json.loads((_get_folder() / SYNC_RECORD).read_bytes()))
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return {}
 
 

@@ -1,7 +1,5 @@
 """The content of files: the hashes of its blocks, and the blocks that another copy lacks."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 from collections.abc import Iterator

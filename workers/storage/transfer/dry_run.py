@@ -1,7 +1,5 @@
 """`volumes sync --dry-run`: the comparison of a sync between two ends that can only be read."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 from typing import Literal, NamedTuple

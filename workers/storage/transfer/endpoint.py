@@ -1,7 +1,5 @@
 """The connection to one program of a transfer, whose answers it does not believe. The command line uses it, too."""
 
-from __future__ import annotations
-
 import functools
 import time
 from collections import deque
@@ -96,7 +94,7 @@ class TransferEndpoint:
                 code, detail = _adapter(tuple[str, str]).validate_python(document["error"])
                 raise FileOperationError(code, f"on {self.name}: {sanitize_remote_text(detail)}")
             return _adapter(kind).validate_python(document["is"]), body
-        except (ValidationError, LookupError, TypeError):
+        except ValidationError, LookupError, TypeError:
             raise self.build_malformed_error("has another form") from None
 
     def build_malformed_error(self, problem: str) -> FileOperationError:

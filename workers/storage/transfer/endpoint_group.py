@@ -1,7 +1,5 @@
 """The host node's connections to the two programs of a transfer. One thread leads both, and believes neither."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable, Iterator

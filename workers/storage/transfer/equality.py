@@ -1,7 +1,5 @@
 """Remembers which files of a transfer are equal at both ends, so that no later pass reads them."""
 
-from __future__ import annotations
-
 import hashlib
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Keeps excluded paths out of a sync. The leading computer filters both listings, so the volume's end needs nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final

@@ -3,8 +3,6 @@
 A frame has two lengths, a compressed JSON document and a body. An empty frame only says that its sender lives.
 """
 
-from __future__ import annotations
-
 import json
 import struct
 import zlib
@@ -35,6 +33,6 @@ def read_transfer_frame(read: Callable[[int], bytes]) -> Frame | None:
         raise FileOperationError("malformed", f"a message has more than {BYTES_MAX} bytes")
     try:
         document = json.loads(zlib.decompressobj().decompress(read(head), BYTES_MAX))
-    except (zlib.error, ValueError, RecursionError):
+    except zlib.error, ValueError, RecursionError:
         raise FileOperationError("malformed", "a message is no JSON document") from None
     return document, read(body)

@@ -1,7 +1,5 @@
 """Starts the program of a transfer on a volume of this machine."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 from collections.abc import Mapping

@@ -3,8 +3,6 @@
 A path is text with one character for each of its bytes, so that every name travels and both ends sort alike.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -3,8 +3,6 @@
 The target's files are all that a pass needs of earlier ones, so any of them may end at any moment.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field

@@ -9,8 +9,6 @@ volume that it replaces as its `base`. `seed` is the hash of the record of the f
 A request is a list: the name of a method below, and its arguments. An answer is {"is": ..} or {"error": ..}.
 """
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import io
@@ -368,7 +366,7 @@ def main() -> int:
         document = json.loads(sys.argv[1])
         with closing(open_space(document.get("space_socket", ""), None, out.keep_alive)) as space:
             _serve(document, out, space)
-    except (EOFError, BrokenPipeError):
+    except EOFError, BrokenPipeError:
         os._exit(0)
     except FileOperationError as exception:
         error = [exception.code, str(exception)]

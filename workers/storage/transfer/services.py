@@ -1,7 +1,5 @@
 """Leads a transfer: opens both ends, runs passes, and stores how far it is. Everything passes through the host node."""
 
-from __future__ import annotations
-
 import time
 from contextlib import AbstractContextManager, ExitStack
 from functools import partial

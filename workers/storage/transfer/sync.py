@@ -1,7 +1,5 @@
 """`volumes sync`: one pass between a folder of a person's computer and one of a volume. That computer leads it."""
 
-from __future__ import annotations
-
 import itertools
 from collections import deque
 from collections.abc import Callable, Iterator

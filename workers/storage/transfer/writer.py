@@ -1,7 +1,5 @@
 """Changes the files at the target of a transfer. It trusts nothing that it is told: another site may be telling it."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Callable, Iterator

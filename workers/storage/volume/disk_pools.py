@@ -3,8 +3,6 @@
 Stored results are in their owner's file store, which the ledger and the quota count as a volume.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator, Mapping
 from pathlib import Path

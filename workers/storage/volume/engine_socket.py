@@ -1,7 +1,5 @@
 """Finds the socket of the node's container engine, wherever DOCKER_HOST, Podman or a rootless engine has put it."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Final

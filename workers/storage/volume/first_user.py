@@ -4,8 +4,6 @@ Docker gives an empty volume the owner of the image's folder. One with data woul
 user could neither change those files nor read the private ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import replace

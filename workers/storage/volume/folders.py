@@ -7,8 +7,6 @@ into its volume, but it never has access to the folder above. In addition, each 
 links.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import posixpath

@@ -3,8 +3,6 @@
 The limit holds for what an allocation writes to its own disk and to its volumes together.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final
 

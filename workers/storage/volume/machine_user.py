@@ -4,8 +4,6 @@ An administrator can name a user of the machines in a person's account (`./dms p
 this person that mount a folder of the machine then run as that user. Without this, most images write there as root.
 """
 
-from __future__ import annotations
-
 import pwd
 from collections.abc import Iterable
 from dataclasses import replace
@@ -22,7 +20,9 @@ from workers.executors.order import Mount
 Runs = TypeVar("Runs", Workload, PreStartHook)
 
 
-def apply_machine_user(workload: Runs, allocation: Allocation, mounts: Iterable[Mount], home: Path) -> Runs:
+def apply_machine_user[Runs: (Workload, PreStartHook)](
+    workload: Runs, allocation: Allocation, mounts: Iterable[Mount], home: Path
+) -> Runs:
     """Return a workload or a hook with the user and group of the person who deploys.
 
     They stay as they are if the container mounts no folder of the machine, if the ensemble names a user, if the machine

@@ -4,8 +4,6 @@ A volume that is mounted for writing is measured every few seconds, and the othe
 volume takes long. It therefore runs in a separate thread, and pauses long enough to use only a small part of a core.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 import math
@@ -118,7 +116,7 @@ class VolumeMeter:
         started_at, free_bytes = time.monotonic(), _measure_free_home_bytes()
         try:
             used = measure_folder_bytes(folder, within_s=within_s, strict=True)
-        except (TimeoutError, PermissionError):
+        except TimeoutError, PermissionError:
             if math.isfinite(within_s):
                 self._slow.add(row.pk)
                 return False

@@ -1,7 +1,5 @@
 """Gives an allocation the folders of its unnamed volumes, once its executor knows their paths."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 

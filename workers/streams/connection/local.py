@@ -1,7 +1,5 @@
 """Connects to a container on this node, at its own address: on its bridge, or else through the engine."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable

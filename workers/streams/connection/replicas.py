@@ -5,8 +5,6 @@ the visitor waits for the new instance. They also wake a deployment that sleeps,
 replica that is ready then gets only its share of those who have waited.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import math

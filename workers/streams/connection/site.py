@@ -3,8 +3,6 @@
 The ticket is valid for a while, so that a page with a hundred files needs one signed message and not a hundred.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

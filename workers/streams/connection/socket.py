@@ -1,7 +1,5 @@
 """A connection that a site carries over a WebSocket, as its client sees it: another site, or the command line."""
 
-from __future__ import annotations
-
 from websockets.asyncio.client import ClientConnection
 from websockets.exceptions import ConnectionClosed, ConnectionClosedOK
 

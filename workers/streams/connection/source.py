@@ -1,7 +1,5 @@
 """Connects to a port of a running allocation, wherever it runs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial

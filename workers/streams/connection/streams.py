@@ -1,7 +1,5 @@
 """Connections as pairs of asyncio streams, and the copying between two of them."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import NamedTuple

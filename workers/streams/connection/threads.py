@@ -1,7 +1,5 @@
 """Threads for the start of a connection. Only that needs one: to read the database, or to ask an engine or a site."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -13,7 +11,7 @@ T = TypeVar("T")
 _threads = ThreadPoolExecutor(8, thread_name_prefix="connection")
 
 
-async def run_in_connection_thread(work: Callable[[], T]) -> T:
+async def run_in_connection_thread[T](work: Callable[[], T]) -> T:
     """Run work that may wait, or that reads the database, and return its result."""
 
     def run_and_disconnect() -> T:

@@ -7,8 +7,6 @@ A side sends at most `window` bytes more than were taken. So both sides always r
 receiver of the bytes pauses for hours: a WebSocket that is not read cannot answer pings, and would be closed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections import deque

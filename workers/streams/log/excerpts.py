@@ -3,8 +3,6 @@
 The pieces of such an excerpt are not aligned to lines. Each has the time at which it was written.
 """
 
-from __future__ import annotations
-
 import heapq
 import mmap
 from collections.abc import Iterable, Iterator, Mapping

@@ -4,8 +4,6 @@ The text of a stream is in `<name>.log`, and older text in `<name>.log.1`. `shim
 Logs of earlier releases have no marks, and are read with unknown times.
 """
 
-from __future__ import annotations
-
 import bisect
 import contextlib
 import heapq

@@ -4,8 +4,6 @@ When an execution ends, the node stores its log in files and removes the executi
 files, at the same byte. Only a live view of a service may skip a part of the log, and it says so.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace

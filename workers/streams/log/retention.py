@@ -1,7 +1,5 @@
 """Removes stored logs that are too old or too large together, or whose deployment has been deleted."""
 
-from __future__ import annotations
-
 import logging
 import shutil
 from collections import Counter, defaultdict

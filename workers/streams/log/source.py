@@ -1,7 +1,5 @@
 """The log source of the site: reads from the executor while an attempt runs, and from stored files after its end."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

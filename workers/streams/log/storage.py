@@ -4,8 +4,6 @@ In the allocation's folder, `stdout.log` and `stderr.log` are links to the files
 original has its logs there. Earlier releases stored the files themselves there, and these can still be read.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

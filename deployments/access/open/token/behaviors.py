@@ -1,7 +1,5 @@
 """The behaviors that create, list and revoke service tokens."""
 
-from __future__ import annotations
-
 from pydantic import Field
 
 from capabilities.rules.product import DMS

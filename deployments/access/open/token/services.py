@@ -1,7 +1,5 @@
 """Service tokens. Each opens one port of one deployment, with the right of the person who created it."""
 
-from __future__ import annotations
-
 import secrets
 from datetime import datetime, timedelta
 

@@ -1,7 +1,5 @@
 """The behaviors that connect computers to a deployment's private network, list them and disconnect them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The tunnel of a client, and its text as a WireGuard configuration."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 from ipaddress import IPv4Address, IPv4Network
@@ -99,7 +97,7 @@ def parse_wireguard_key(text: str) -> str:
         if len(raw) != KEY_BYTES:
             raise ValueError
         crypto_scalarmult(bytes(range(KEY_BYTES)), raw)  # it refuses the points of a small order
-    except (binascii.Error, ValueError, CryptoError):
+    except binascii.Error, ValueError, CryptoError:
         raise Refusal(
             "invalid_request",
             "PublicKey: this is no public key of WireGuard",

@@ -1,7 +1,5 @@
 """Reads who takes part in a private network beside the machines that run the deployment."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

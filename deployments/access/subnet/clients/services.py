@@ -1,7 +1,5 @@
 """Connects computers to a private network, and disconnects them when the right of their person ends."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from typing import Final
 

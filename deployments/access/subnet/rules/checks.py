@@ -1,7 +1,5 @@
 """The checks that a provider makes before it follows the plan of another site."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from ipaddress import IPv4Network
 from itertools import chain, combinations, pairwise

@@ -1,7 +1,5 @@
 """The ways between members: where each is reached, which pairs have none, and who relays for these."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import datetime
 from itertools import combinations

@@ -1,7 +1,5 @@
 """The addresses and names that allocations need, and which of their machines can be in one network."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from ipaddress import IPv4Address

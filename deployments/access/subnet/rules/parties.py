@@ -1,7 +1,5 @@
 """The inputs of a plan: the machines and clients that belong into a network, and what the orchestrator remembers."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime

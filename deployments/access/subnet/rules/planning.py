@@ -1,7 +1,5 @@
 """The next plan of a network, from its parties and their reports. The same input gives the same plan again."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta

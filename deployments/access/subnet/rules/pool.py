@@ -1,7 +1,5 @@
 """The addresses from which a node takes the subnets of its deployments."""
 
-from __future__ import annotations
-
 import os
 from ipaddress import IPv4Network
 from typing import Final

@@ -1,7 +1,5 @@
 """Chooses the subnet of each segment. A subnet in which something runs never changes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Network
 from random import Random

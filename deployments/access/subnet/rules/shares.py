@@ -1,7 +1,5 @@
 """Shares the addresses of a segment out among the members. A member keeps what it has."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Network, collapse_addresses
 from itertools import islice

@@ -4,8 +4,6 @@ The orchestrator makes the plan from the reports. Both may come from another sit
 Members that a later release adds are ignored.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from ipaddress import IPv4Address, IPv4Network
 from typing import Annotated, Final

@@ -1,7 +1,5 @@
 """Behaviors about contracts, under the paths of the original."""
 
-from __future__ import annotations
-
 import secrets
 from datetime import datetime
 from typing import Final

@@ -1,7 +1,5 @@
 """Behaviors that show the costs of a month, and set budgets."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from capabilities.models import Identity, Team

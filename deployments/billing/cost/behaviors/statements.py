@@ -1,7 +1,5 @@
 """Behaviors about signed statements."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS

@@ -1,7 +1,5 @@
 """Decimal arithmetic of charges. A line has eight decimals, a total has two, and halves are rounded up."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from decimal import ROUND_HALF_UP, Context, Decimal

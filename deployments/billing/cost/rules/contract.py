@@ -1,7 +1,5 @@
 """A signed contract, and the states that follow from its acts and the time."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator
 from datetime import datetime, timedelta

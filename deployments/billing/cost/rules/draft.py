@@ -1,7 +1,5 @@
 """Turns the answers of a form or of a command into the request for a contract."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime

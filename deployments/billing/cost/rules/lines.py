@@ -1,7 +1,5 @@
 """The lines of a month and of a statement, in the words that pages, commands and spreadsheets share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from decimal import Decimal
 from enum import StrEnum

@@ -4,8 +4,6 @@ Each site keeps a copy and sends it whole after a change. Copies only gain signa
 arrival does not matter.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from datetime import UTC, datetime
@@ -168,5 +166,5 @@ def _encode_signature(signature: bytes) -> str:
 def _is_valid_signature(did: str, covered: bytes, signature: str) -> bool:
     try:
         return decode_did_key(did).verify(covered, base64.b64decode(signature, validate=True))
-    except (InvalidDidError, InvalidKeyError, ValueError):
+    except InvalidDidError, InvalidKeyError, ValueError:
         return False

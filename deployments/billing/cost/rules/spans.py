@@ -3,8 +3,6 @@
 A span includes its start and not its end. So each second lies in one month, and in one statement.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Iterable, Iterator, Sequence

@@ -4,8 +4,6 @@ The rule: in each line the smaller amount counts. The provider sends its lines, 
 signs, and the provider signs the same bytes.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Mapping, Sequence
 from decimal import Decimal

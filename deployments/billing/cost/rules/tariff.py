@@ -1,7 +1,5 @@
 """The price of one instance. Both sites derive it from the same signed bid or contract when they commit it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass

@@ -1,7 +1,5 @@
 """The terms of a contract, under the field names of the original."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from datetime import timedelta
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """Budgets: how much a person or a team may spend on other sites in a month."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The charges that both sites write in the same way: for an instance, and what its contract adds."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from copy import copy
 from datetime import datetime, timedelta

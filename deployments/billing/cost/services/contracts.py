@@ -1,7 +1,5 @@
 """Proposes, accepts and ends contracts, and takes the other site's copies."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The contract that covers a piece of work: checked at the submission, for each bid, and at the commit."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Sends this site's copies of contracts and statements to the other party, until they have arrived."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from typing import Final, TypeVar
 
@@ -27,13 +25,13 @@ RESEND_INTERVAL: Final = timedelta(days=1)
 Row = TypeVar("Row", Contract, Statement)
 
 
-def schedule_delivery(row: Row, now: datetime) -> None:
+def schedule_delivery[Row: (Contract, Statement)](row: Row, now: datetime) -> None:
     """Note on a row, before it is saved, that the other site has to get its copy."""
     row.untold, row.tell_at, row.trouble = True, now, ""
     enqueue_on_commit(DELIVER_TASK, row.site, queue=NETWORK_QUEUE)
 
 
-def schedule_redelivery(row: Row, now: datetime) -> None:
+def schedule_redelivery[Row: (Contract, Statement)](row: Row, now: datetime) -> None:
     """Send a copy to a site that has shown an older one. Two sites that refuse each other do so only slowly."""
     later = Q(tell_at=None) | Q(tell_at__gt=now + AFTER_REFUSAL)
     if type(row).objects.filter(later, pk=row.pk).update(tell_at=now):
@@ -60,7 +58,9 @@ def deliver_signed_documents(peer: Peer) -> None:
         _deliver_document(peer, statement, STATEMENT, "Statement")
 
 
-def _deliver_document(peer: Peer, row: Row, behavior: str, field_name: str, *, again: bool = False) -> None:
+def _deliver_document[Row: (Contract, Statement)](
+    peer: Peer, row: Row, behavior: str, field_name: str, *, again: bool = False
+) -> None:
     # A change of the row meanwhile has given it another time.
     unchanged = type(row).objects.filter(pk=row.pk, tell_at=row.tell_at)
     try:

@@ -4,8 +4,6 @@ The transaction that records a start or an end also writes the span, so a killed
 while its instance restarts, because that keeps its resources. It does not go on while the machine is off or suspended.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 import time

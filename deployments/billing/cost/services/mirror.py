@@ -3,8 +3,6 @@
 The price is that of this site's own copy of the bid or the contract.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime, timedelta

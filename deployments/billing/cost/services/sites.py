@@ -1,7 +1,5 @@
 """The other sites, as people name them in requests about costs."""
 
-from __future__ import annotations
-
 from functools import cached_property
 
 from capabilities.models import Identity

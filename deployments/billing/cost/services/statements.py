@@ -1,7 +1,5 @@
 """Draws up statements, checks and signs those of other sites, and notes their payment."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The meter of volumes that stay on a provider. Each site counts from its own rows of them, in begun GiB."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterator
 from datetime import datetime

@@ -1,7 +1,5 @@
 """The pages of contracts."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from django.contrib.auth.decorators import login_required

@@ -1,7 +1,5 @@
 """The pages "Costs" and "Budgets"."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from decimal import Decimal
 from functools import partial

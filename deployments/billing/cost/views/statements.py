@@ -1,7 +1,5 @@
 """The page of one statement."""
 
-from __future__ import annotations
-
 import json
 
 from django.contrib.auth.decorators import login_required

@@ -1,7 +1,5 @@
 """Tables about costs as files to save. A month may have very many lines, so they pass through a temporary file."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterable, Mapping
 from functools import partial
 from tempfile import SpooledTemporaryFile

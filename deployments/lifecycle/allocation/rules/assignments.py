@@ -1,7 +1,5 @@
 """The border between a site and a node: what the site wants of an instance, and what the node reports. Plain data."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime

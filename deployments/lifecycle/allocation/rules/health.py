@@ -9,8 +9,6 @@ frequent checks do not use up the retries. In every state, a check that passes m
 the count.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Mapping
 from dataclasses import dataclass, replace

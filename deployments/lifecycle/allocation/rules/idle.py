@@ -1,7 +1,5 @@
 """GPUs that an allocation holds and does not use, and what follows: a notice, and later the owner's rule."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Which instance answers to which names on a node, and where the load balancers of its services lead."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 

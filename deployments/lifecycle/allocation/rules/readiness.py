@@ -3,8 +3,6 @@
 A port is written as Docker does: `80/tcp`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import Final
 

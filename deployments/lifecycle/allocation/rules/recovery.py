@@ -8,8 +8,6 @@ resets the counts of the narrower ones. With `escalation_strategy: redeploy`, th
 every allocation that has not ended starts again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta

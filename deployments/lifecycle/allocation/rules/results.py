@@ -1,7 +1,5 @@
 """Decides whether a job continues with its results."""
 
-from __future__ import annotations
-
 from deployments.rules.states import AllocationStatus
 
 

@@ -1,7 +1,5 @@
 """Decides whether an instance waits after a failed start, or its attempt ends."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum, auto

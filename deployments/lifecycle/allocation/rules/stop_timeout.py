@@ -1,7 +1,5 @@
 """The time between the stop signal of an allocation and its kill."""
 
-from __future__ import annotations
-
 from capabilities.config.numbers import NUMBERS
 from deployments.spec.ensemble.model import AllocationSpec, AllocationType
 from deployments.spec.ensemble.workload.model import GRACE_MAX_S

@@ -3,8 +3,6 @@
 Counters begin at zero with every attempt. There is no rate between two attempts, or if one of the values is unknown.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime

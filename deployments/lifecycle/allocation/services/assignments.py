@@ -1,7 +1,5 @@
 """Reads what the site wants of a node."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from datetime import datetime
 from typing import Final

@@ -10,8 +10,6 @@ continue on another machine, a job needs a *checkpoint*, which is the digest of 
 Results are always passed on, unless `discard_results` has ended their line.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable, Iterator
 from typing import Final

@@ -1,7 +1,5 @@
 """The health of allocations in the database: selects the allocations to check, and stores the results."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime

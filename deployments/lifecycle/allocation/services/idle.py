@@ -1,7 +1,5 @@
 """Notices on the timelines of allocations that leave their GPUs idle, and the ends that the node's owner wants."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 from django.db.models import Q

@@ -1,7 +1,5 @@
 """Decides which containers stay after their end. `node.machine.services.kept_containers` counts their bytes."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from datetime import timedelta
 

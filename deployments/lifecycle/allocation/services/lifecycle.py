@@ -1,7 +1,5 @@
 """Asks for the starts and stops of instances, and writes them off."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 

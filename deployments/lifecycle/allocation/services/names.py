@@ -1,7 +1,5 @@
 """Reads from the rows where the names of a deployment should lead on one node."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from uuid import UUID
 

@@ -3,8 +3,6 @@
 The wanted version has the conditions, because a new version changes them without replacing an instance.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

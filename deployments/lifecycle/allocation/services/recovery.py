@@ -1,7 +1,5 @@
 """Records the attempts of allocations, and carries out the restarts after a failure."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 from copy import copy

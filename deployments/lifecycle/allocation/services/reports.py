@@ -1,7 +1,5 @@
 """Stores the reports of a node, all in one transaction."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Forgets the oldest replaced instances, so that an allocation which keeps moving does not fill the database."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 from django.db import transaction

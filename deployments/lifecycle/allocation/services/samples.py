@@ -1,7 +1,5 @@
 """Resource samples in the database: written in bulk, thinned after a day, deleted after a week."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 from datetime import datetime, timedelta

@@ -6,8 +6,6 @@ its allocations have started. If one ends before it was up, or soon after, the d
 allocation must then run for longer until its deployment is Running again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from datetime import datetime, timedelta
 from uuid import UUID

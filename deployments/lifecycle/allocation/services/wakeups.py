@@ -1,7 +1,5 @@
 """Wakes the workers of nodes whose assignments have changed."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from typing import Final

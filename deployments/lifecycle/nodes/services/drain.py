@@ -1,7 +1,5 @@
 """The drain of a node: its services may move away or be shut down, and its tasks may finish."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from django.db import transaction

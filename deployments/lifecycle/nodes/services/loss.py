@@ -12,8 +12,6 @@ A worker that returns first removes everything that should no longer run. It doe
 again if it learns that it was lost. Only then does the node accept new work.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from deployments.billing.cost.services.meter import exclude_suspend

@@ -4,8 +4,6 @@ The notice is a fact of each instance, so it reaches the orchestrator on any sit
 (`deployments.engine.rules.relocation`). What is still there at the end is retired (`retirement.retire_evicted`).
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """Repairs of the ledger and the reserved ports where they do not match the allocations."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 from django.db import transaction

@@ -3,8 +3,6 @@
 If it comes back after all, its worker finds that its allocations have ended, and removes what still runs.
 """
 
-from __future__ import annotations
-
 from django.db import transaction
 
 from capabilities.rules.product import DMS

@@ -1,7 +1,5 @@
 """The roles of a metrics file's columns, which follow from their names."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from functools import lru_cache

@@ -6,8 +6,6 @@ A record has its length (8 bytes), a checksum of that (4), an `Event`, and a che
 dependency, that package would bring gRPC and NumPy into each site.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections import defaultdict

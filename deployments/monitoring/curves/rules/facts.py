@@ -1,7 +1,5 @@
 """Combines the summaries of a job's metrics files into its curves, and says what was left out."""
 
-from __future__ import annotations
-
 import math
 import posixpath
 from collections.abc import Iterator, Mapping

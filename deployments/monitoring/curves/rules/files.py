@@ -1,7 +1,5 @@
 """Which files in a job's results have metrics, and which of them continue each other."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from dataclasses import dataclass

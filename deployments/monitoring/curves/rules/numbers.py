@@ -1,7 +1,5 @@
 """Numbers as programs and people write them into a metrics file."""
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from typing import Final

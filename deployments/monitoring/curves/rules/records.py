@@ -1,7 +1,5 @@
 """Turns a line of a CSV or JSON Lines file into records: cells by the names of their columns."""
 
-from __future__ import annotations
-
 import csv
 import json
 from collections.abc import Iterator, Mapping
@@ -126,7 +124,7 @@ def parse_json_line(line: str) -> list[Record]:
         return []
     try:
         document = json.loads(line.removesuffix(","), parse_int=float)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise UnreadableLineError from None
     objects = document if isinstance(document, list) else [document]
     if not all(isinstance(item, dict) for item in objects):

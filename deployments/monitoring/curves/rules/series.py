@@ -1,7 +1,5 @@
 """The points of one metric, in bounded space."""
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 from collections.abc import Sequence

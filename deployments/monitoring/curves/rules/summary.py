@@ -1,7 +1,5 @@
 """The summary of one metrics file: its series so far, and what is needed to read on when the file has grown."""
 
-from __future__ import annotations
-
 import codecs
 import copy
 import zlib

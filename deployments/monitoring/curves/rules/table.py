@@ -1,7 +1,5 @@
 """Sorts the records of one file into series, each over the best axis that really counts up."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Final
 

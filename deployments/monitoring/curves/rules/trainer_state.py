@@ -1,7 +1,5 @@
 """Reads the list `log_history` of the Hugging Face Trainer's `trainer_state.json`, block by block."""
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import dataclass
@@ -37,7 +35,7 @@ class HistoryParser:
                 break
             try:
                 entry, end = DECODER.raw_decode(text, offset)
-            except (ValueError, RecursionError):
+            except ValueError, RecursionError:
                 if len(text) - offset <= ENTRY_MAX_BYTES // 4:  # the rest of it is still to come
                     return records, len(text[:offset].encode(errors="surrogateescape"))
                 entry, end = None, offset

@@ -1,7 +1,5 @@
 """Divides the life of a job into periods of running and of waiting."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Lays out the periods of a job as one strip for each machine."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from dataclasses import dataclass
 from datetime import datetime

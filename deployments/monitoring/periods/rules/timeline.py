@@ -1,7 +1,5 @@
 """Reads from the codes and fields of a job's timeline why it waited. Events of releases before 0.6 have none."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from datetime import datetime

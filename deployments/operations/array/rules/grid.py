@@ -1,7 +1,5 @@
 """A grid of named values. Each combination is a task, and the last name changes fastest."""
 
-from __future__ import annotations
-
 import csv
 import math
 import re

@@ -1,7 +1,5 @@
 """The progress of an array in words, for notices, pages and the command line."""
 
-from __future__ import annotations
-
 
 def format_task_counts(total: int, *, done: int, **others: int) -> str:
     """Return the numbers of tasks in words, such as `7 of 10 done, 1 failed`."""

@@ -1,7 +1,5 @@
 """The tasks of an array: their indices or lines, and the ensemble that each one runs."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """The verdict about the try of a task, and what follows for the task."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final

@@ -1,7 +1,5 @@
 """The things of its owner that an ensemble reaches: secrets, volumes, datasets, images, logins and allowances."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The difference between two versions: what stays, changes, comes and goes, and where there will be a gap."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """The members in which two documents differ, with values that may be shown."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

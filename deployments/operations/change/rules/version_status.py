@@ -1,7 +1,5 @@
 """The state of a version, in one word."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Which way is better for a metric, and which metric ranks runs by default. Both follow from its name."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """The parameters of a run, from its command and its variables, and those that differ between runs."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 import shlex

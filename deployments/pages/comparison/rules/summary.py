@@ -1,7 +1,5 @@
 """The little that a comparison needs of a job's curves, whatever their length."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The table of a comparison: its rows, their order, and its form for a spreadsheet."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field

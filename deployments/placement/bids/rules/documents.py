@@ -1,7 +1,5 @@
 """Bid requests and their answers as JSON. Another site may have written them, so every member may be missing."""
 
-from __future__ import annotations
-
 from typing import TypedDict
 
 from deployments.spec.formats.answers import Reason

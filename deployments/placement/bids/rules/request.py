@@ -1,7 +1,5 @@
 """The bid request: made from an ensemble, written for other sites, and read from them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, TypedDict

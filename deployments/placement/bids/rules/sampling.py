@@ -6,8 +6,6 @@ and that were not in an earlier wave, answer if they can. The number of good bid
 next wave has to be. The waves end with enough bids, or when all providers have been asked.
 """
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass
 from typing import Any, Final, Self

@@ -5,8 +5,6 @@ the key of its peer id. The bid terms, for which the original has no place, are 
 signature. The original has no refusals. The host key of a site signs for every node of the site.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 from collections.abc import Mapping, Sequence
@@ -274,7 +272,7 @@ def _verify_signature(
         )
     try:
         signature = base64.b64decode(str(body["Signature"]), validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         raise _build_bad_bid_refusal("its signature is not base64") from None
     if not key.verify(prefix + gojson.dumpb(dict(signed)), signature):
         raise _build_bad_bid_refusal("its signature is not that of its peer")

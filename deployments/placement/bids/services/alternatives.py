@@ -4,8 +4,6 @@ Two nodes with room for one of two equal ensemble nodes would both bid for the f
 bids for both, and its bids say how much it has for all of them; the placement then keeps within that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any

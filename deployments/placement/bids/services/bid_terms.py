@@ -1,7 +1,5 @@
 """The bid terms of this site's nodes: price, load, speed, and the fraction of the node that is requested."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import replace

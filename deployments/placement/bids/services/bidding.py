@@ -4,8 +4,6 @@ Bids, plans and the queue all use `offers`, so they cannot disagree. A node chec
 counts those that it bids for, so all of them fit on it together.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any

@@ -5,8 +5,6 @@ shown in the same way. It ends when the bid is committed, when the orchestrator 
 when it expires.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime, timedelta
 

@@ -1,7 +1,5 @@
 """The predecessors of a deployment as the ledger needs them, and as bid requests name them to other sites."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final

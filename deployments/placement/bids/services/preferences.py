@@ -1,7 +1,5 @@
 """The preferences and contracts of a node's owner, checked against a bid request."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from django.utils import timezone

@@ -1,7 +1,5 @@
 """Bidding rounds: open one with the bids of this site's nodes, add those of other sites, and close it."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from datetime import datetime, timedelta

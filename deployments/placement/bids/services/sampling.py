@@ -3,8 +3,6 @@
 The lot of a site depends on its DID and on the request, which its ensemble and round identify.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from datetime import datetime, timedelta

@@ -4,8 +4,6 @@ In a small site all do, so that the best wins and every refusal is on record. In
 hundreds of queries and signatures. There the least busy nodes answer first, until a few have bid.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence, Set
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Decides how long to wait for the sites that were asked for bids."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import FIRST_COMPLETED, Future, wait
@@ -19,7 +17,7 @@ BID_OFFLINE: Final = "it is offline"
 Response = TypeVar("Response")
 
 
-def wait_for_responses(
+def wait_for_responses[Response](
     futures: Mapping[Peer, Future[Response]], deadline: float, has_sufficient_bids: Callable[[], bool]
 ) -> set[Peer]:
     """Wait until all sites have answered, or until `deadline`. Return the offline sites that were not awaited.

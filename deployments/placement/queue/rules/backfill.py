@@ -13,8 +13,6 @@ So it starts at the latest that long after the services have made room.
 Times are seconds of any clock.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace

@@ -8,8 +8,6 @@ Within a team, the person who holds the least at the moment comes first. A perso
 their arrival.
 """
 
-from __future__ import annotations
-
 import heapq
 import json
 import math

@@ -1,7 +1,5 @@
 """When the workloads that run on nodes end at the latest, for the deployments that wait for their resources."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Whose turn it is, from what each group has used, and the weights that people set."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The holders of the nodes' resources and ports, read once for the whole queue."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime

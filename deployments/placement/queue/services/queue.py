@@ -1,7 +1,5 @@
 """The queue of a node: which deployments wait, in which order and for what, and how they enter and leave it."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta

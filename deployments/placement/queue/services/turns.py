@@ -1,7 +1,5 @@
 """The queue of a site at one moment: whose turn it is, and who waits for whom."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final, Self
 from uuid import UUID

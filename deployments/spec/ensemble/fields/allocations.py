@@ -1,7 +1,5 @@
 """An allocation: what runs, with which resources, and what happens when it fails."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """The bounds within which the site chooses the number of a service's copies, and the load that one copy should have."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final, Self
 

@@ -1,7 +1,5 @@
 """The command and the pause of an allocation for the backups of its volumes."""
 
-from __future__ import annotations
-
 import posixpath
 from dataclasses import dataclass, replace
 from typing import Final, Self

@@ -4,8 +4,6 @@ An endpoint is read when the ensemble is parsed and again before each probe, so 
 cannot lead a check to another host either.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The forms that members of records have: texts, numbers, lists, maps, and other records."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, replace
@@ -40,7 +38,7 @@ class TextRule:
         return "" if is_valid or not value else f"{value[:80]!r} {self.fault}"
 
 
-def make_type_loader(kind: type[Item]) -> Callable[[object], Item]:
+def make_type_loader[Item](kind: type[Item]) -> Callable[[object], Item]:
     """Return the loader of a single value."""
 
     def load(value: object) -> Item:
@@ -56,12 +54,12 @@ def _load_text(value: object) -> str:
     return str(value) if isinstance(value, int) else make_type_loader(str)(value)
 
 
-def make_list_loader(load: Callable[[object], Item]) -> Callable[[object], tuple[Item, ...]]:
+def make_list_loader[Item](load: Callable[[object], Item]) -> Callable[[object], tuple[Item, ...]]:
     """Return the loader of a list."""
     return lambda value: tuple(map(load, make_type_loader(list)(value)))
 
 
-def make_map_loader(load: Callable[[object], Item]) -> Callable[[object], Mapping[str, Item]]:
+def make_map_loader[Item](load: Callable[[object], Item]) -> Callable[[object], Mapping[str, Item]]:
     """Return the loader of a map with free names."""
     return lambda value: {name: load(item) for name, item in make_type_loader(dict)(value).items()}
 
@@ -189,7 +187,7 @@ def text_list(*, single: str = "", required: str = "") -> FieldType[tuple[str, .
     )
 
 
-def externally_read(
+def externally_read[Item](
     schema: schema_fragments.Schema,
     default: Item,
     load: Callable[[object], Item],
@@ -274,7 +272,7 @@ def text_map(find_problem: Callable[[str, str], tuple[str, str] | None]) -> Fiel
     return FieldType({"anyOf": either}, {}, read, make_map_loader(_load_text))
 
 
-def nested_record(kind: type[Inner]) -> FieldType[Inner | None]:
+def nested_record[Inner: Record](kind: type[Inner]) -> FieldType[Inner | None]:
     """A map inside this one."""
 
     def read(reader: FieldReader, key: str) -> Inner | None:
@@ -284,7 +282,7 @@ def nested_record(kind: type[Inner]) -> FieldType[Inner | None]:
     return FieldType(kind.build_schema(), None, read, kind.load)
 
 
-def record_list(
+def record_list[Inner: Record](
     kind: type[Inner], *, hint: str = "", single: str = "", unique: str = ""
 ) -> FieldType[tuple[Inner, ...]]:
     """A list of maps. `hint` is for something that is no list. No two have the same value of the member `unique`."""
@@ -302,7 +300,7 @@ def record_list(
     return FieldType({"type": "array", "items": kind.build_schema()}, (), read, make_list_loader(kind.load))
 
 
-def with_max_length(
+def with_max_length[Item](
     form: FieldType[tuple[Item, ...]], max_length: int, error: str, hint: str
 ) -> FieldType[tuple[Item, ...]]:
     """The same list, with a limit of its length."""

@@ -1,7 +1,5 @@
 """The health check of an allocation: what it requests, which answer it expects, and how often."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar, Final, Self
 

@@ -1,7 +1,5 @@
 """When an ensemble runs, and how often an allocation may be restarted."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from enum import StrEnum
@@ -113,7 +111,7 @@ def _make_parsed_text_type(parse: Callable[[str], object]) -> FieldType[str]:
     return replace(field_types.text(), read=read)
 
 
-def _make_enum_type(default: Choice) -> FieldType[Choice]:
+def _make_enum_type[Choice: StrEnum](default: Choice) -> FieldType[Choice]:
     kind = type(default)
     word = field_types.choice_with_default(tuple(map(str, kind)), str(default))
     return FieldType(

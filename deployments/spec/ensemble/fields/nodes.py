@@ -1,7 +1,5 @@
 """An ensemble node: its allocations, their ports, and where it may be placed."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from functools import cached_property

@@ -4,8 +4,6 @@ A reader returns a default if the member is missing or wrong, so that one pass f
 result is used only if there are none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Set
 from dataclasses import dataclass, field
 from decimal import Decimal

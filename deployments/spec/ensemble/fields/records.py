@@ -1,11 +1,9 @@
 """Frozen dataclasses that read, store and describe themselves. Each member is declared once, with its form."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, fields, replace
 from functools import cache
-from typing import Any, ClassVar, Final, Generic, Self, TypeVar
+from typing import Any, ClassVar, Final, Self, TypeVar
 
 from deployments.spec.ensemble import schema_fragments
 from deployments.spec.ensemble.fields.reader import FieldReader, MapShape
@@ -24,7 +22,7 @@ def to_json_value(value: object) -> Any:
 
 
 @dataclass(frozen=True)
-class FieldType(Generic[Value]):
+class FieldType[Value]:
     """A kind of value, such as a list of texts.
 
     `read` takes a member from what a person has written, and reports its faults. `load` takes it from a stored
@@ -54,7 +52,7 @@ class FieldDeclaration:
     attribute: str = ""
 
 
-def declare_field(
+def declare_field[Value](
     form: FieldType[Value],
     about: str = "",
     *,
@@ -90,7 +88,7 @@ def declare_field(
     return field(default=form.default, metadata={FieldDeclaration: declaration})
 
 
-def declare_engine_option(form: FieldType[Value], about: str, *, engine: str, feature: str) -> Value:
+def declare_engine_option[Value](form: FieldType[Value], about: str, *, engine: str, feature: str) -> Value:
     """Declare an option that goes from a compose file to the engine unchanged. It needs no code anywhere else."""
     return declare_field(form, about, feature=feature, engine=engine, as_in_compose=True)
 

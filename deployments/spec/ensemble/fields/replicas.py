@@ -1,7 +1,5 @@
 """Check the members `replicas`, `spread` and `group` of all allocations, before they become copies."""
 
-from __future__ import annotations
-
 from deployments.spec.ensemble import limits
 from deployments.spec.ensemble.consistency import SourceLocator
 from deployments.spec.ensemble.fields.reader import FieldReader

@@ -1,7 +1,5 @@
 """The `resources` of an allocation: a map, the name of a template, or a map that changes a template."""
 
-from __future__ import annotations
-
 from collections import abc
 from dataclasses import dataclass, field, replace
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """The smaller members of the root: edges, supervisor, scripts, contracts, weights."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass

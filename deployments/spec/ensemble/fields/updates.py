@@ -1,7 +1,5 @@
 """How the instances of an allocation are replaced: by an update, and by one that goes back."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

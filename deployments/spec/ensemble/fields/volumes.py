@@ -1,7 +1,5 @@
 """The volumes of an allocation: `volume` items, or `volumes` that change the volumes of the root."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Collection, Iterator

@@ -1,7 +1,5 @@
 """Splits a command that a person has typed as one text, and that no shell will run."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from typing import Final

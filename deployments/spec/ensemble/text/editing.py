@@ -1,7 +1,5 @@
 """Gives members of a YAML or JSON text other values, and keeps the rest of the text with its comments."""
 
-from __future__ import annotations
-
 import copy
 import json
 import re

@@ -1,7 +1,5 @@
 """GPUs in the short form of SkyPilot and dstack: `2`, `24GB`, `A100:2` or `nvidia:24GB:2`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from typing import Final

@@ -5,8 +5,6 @@ after expansion, so that a small text cannot expand without bounds. It construct
 what is wrong instead of raising an exception.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any, NoReturn
 

@@ -1,7 +1,5 @@
 """The next version of a deployment in which only some services are as a new text says."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 import yaml

@@ -4,8 +4,6 @@ Such characters look like blanks and quotes, but YAML takes them for text. Witho
 something else than it shows.
 """
 
-from __future__ import annotations
-
 import re
 
 from deployments.spec.ensemble.problems import SourcePosition

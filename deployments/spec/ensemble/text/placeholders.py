@@ -11,8 +11,6 @@ folder. A value may contain placeholders itself; they are resolved too, a limite
 scalars, so that they cannot change the document's structure. Comments and line numbers stay.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import re
@@ -247,7 +245,7 @@ def build_placeholder_sources(
         try:
             with (folder / key).open("rb") as stream:
                 data = stream.read(NUMBERS.ensemble_max_bytes + 1)
-        except (FileNotFoundError, NotADirectoryError, ValueError):
+        except FileNotFoundError, NotADirectoryError, ValueError:
             return None
         except OSError as error:
             # A default stands for a missing file, and must not hide one that is there.

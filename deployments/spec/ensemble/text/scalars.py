@@ -1,7 +1,5 @@
 """Resolve plain scalars by YAML 1.2's core schema: `no` and `on` are text, `012` is 12, NaN is refused."""
 
-from __future__ import annotations
-
 import re
 from decimal import Decimal
 

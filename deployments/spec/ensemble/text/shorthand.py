@@ -1,7 +1,5 @@
 """Ports and volumes in the short forms of Docker, which people type into options and fields."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

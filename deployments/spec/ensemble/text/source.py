@@ -4,8 +4,6 @@ Texts that people copied from a web page or a chat have characters that only loo
 with their place where they would change the meaning.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import stat

@@ -1,7 +1,5 @@
 """The tree of a YAML or JSON document: scalars, sequences and mappings with their places in the text."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping as MappingABC
 from dataclasses import dataclass, field
 from decimal import Decimal

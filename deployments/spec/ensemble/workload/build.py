@@ -1,7 +1,5 @@
 """`build`: the uploaded folder from which the node that runs a container makes its image."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Final, Self

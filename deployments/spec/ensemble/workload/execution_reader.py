@@ -1,7 +1,5 @@
 """Reads the `execution` of an allocation. The members read themselves; this adds what each type of executor needs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Final

@@ -1,7 +1,5 @@
 """Files that are put into a workload before it starts: texts, secrets, uploads, downloads and datasets."""
 
-from __future__ import annotations
-
 import base64
 from dataclasses import dataclass, replace
 from typing import Final, Self

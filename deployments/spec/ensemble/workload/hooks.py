@@ -1,7 +1,5 @@
 """Commands that run before and after the start of a container, and before its stop."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final, Self
 

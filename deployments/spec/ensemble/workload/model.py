@@ -1,7 +1,5 @@
 """The typed form of an execution. Each member stands here once: reader, schema and document follow from it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -366,7 +364,7 @@ class Workload(Record):
         for name, value in (document or {}).items():
             try:
                 values[name] = declarations[name].form.load(value)
-            except (KeyError, TypeError):
+            except KeyError, TypeError:
                 other[name] = value
         return cls(type=executor, other=other, **values)
 
@@ -438,7 +436,7 @@ class Workload(Record):
         return _number_hooks(PRE_STOP, self.pre_stop)
 
 
-def _number_hooks(kind: str, unnumbered_hooks: tuple[AnyHook, ...]) -> list[AnyHook]:
+def _number_hooks[AnyHook: LifecycleHook](kind: str, unnumbered_hooks: tuple[AnyHook, ...]) -> list[AnyHook]:
     return [replace(hook, kind=kind, number=number) for number, hook in enumerate(unnumbered_hooks, 1)]
 
 

@@ -4,8 +4,6 @@ Each allocation describes its networks in full. So a part of an ensemble needs n
 network replaces exactly its members.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The rules for those options of a container that are more than a text, a number or a list of such."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """The Python packages that uv installs in a job's container before its command starts."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

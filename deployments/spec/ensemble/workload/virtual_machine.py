@@ -1,7 +1,5 @@
 """The disks of a virtual machine, the places of its files, and the needs of its emulator."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass

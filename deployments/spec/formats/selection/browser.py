@@ -4,8 +4,6 @@ The browser describes the folder step by step: each answer asks for what is stil
 So no ignored folder is listed, and the content of a possible credential never leaves the browser.
 """
 
-from __future__ import annotations
-
 import base64
 import posixpath
 import re
@@ -197,7 +195,7 @@ def main() -> None:
         sys.stdout.write(answer_query(Query.model_validate_json(text)).model_dump_json())
     except Refusal as refusal:
         sys.exit(refusal.detail_with_hint)
-    except (zlib.error, ValidationError, ValueError, RecursionError):
+    except zlib.error, ValidationError, ValueError, RecursionError:
         sys.exit("the description of the folder is invalid or too large")
 
 

@@ -1,7 +1,5 @@
 """Recognizes credentials by their path, or else by their content."""
 
-from __future__ import annotations
-
 import re
 import zlib
 from collections.abc import Set

@@ -4,8 +4,6 @@ pathspec's own matching also applies a pattern to everything below a matching fo
 so `!data` would bring back `data/a.log` in spite of `*.log`. Here, a pattern has to match the whole path.
 """
 
-from __future__ import annotations
-
 import fnmatch
 import os
 import re

@@ -1,7 +1,5 @@
 """The input and the result of a selection of files."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence, Set
 from dataclasses import dataclass, field

@@ -13,8 +13,6 @@ Each path has reasons to stay at home, and the person may waive them:
 An exception in `.dmsignore` counts as including. One with wildcards waives only the last two reasons.
 """
 
-from __future__ import annotations
-
 import os
 import posixpath
 import re

@@ -1,7 +1,5 @@
 """Lets a shell in the container put secrets into a command, because an ensemble can have them only in variables."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Sequence

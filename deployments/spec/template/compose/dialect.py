@@ -5,8 +5,6 @@ service without `restart` gets `unless-stopped`, or `on-failure` with `exclude_f
 takes the one from the `port` comment, then from `expose`, then from the health check, and otherwise 80.
 """
 
-from __future__ import annotations
-
 import re
 from collections import abc
 from dataclasses import dataclass, field, replace

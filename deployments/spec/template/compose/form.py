@@ -1,7 +1,5 @@
 """Makes a template of a compose file: each of its variables becomes a field."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import suppress

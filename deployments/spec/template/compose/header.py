@@ -1,7 +1,5 @@
 """The comments at the top of a compose file that describe it as a template, such as `# slogan: A blog`."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from itertools import takewhile

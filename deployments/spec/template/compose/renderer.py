@@ -1,7 +1,5 @@
 """Writes the ensemble of a compose template."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Callable, Iterable, Mapping

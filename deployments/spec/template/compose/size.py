@@ -1,7 +1,5 @@
 """The size of a compose template: what its services reserve together where the file states no amount."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from decimal import ROUND_DOWN, Decimal

@@ -1,7 +1,5 @@
 """Finds the variables of a compose template, and sorts them: generated secrets, web addresses, and settings."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Read which networks the services of a compose file join, and write that as `in_networks`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping as MapOf
 from collections.abc import Sequence
 from dataclasses import asdict, replace

@@ -3,8 +3,6 @@
 Other services get no such alias: it would change every ensemble, and `apply` would replace all their containers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from deployments.spec.ensemble.workload.files import FILES

@@ -1,7 +1,5 @@
 """Read the networks that a compose file declares."""
 
-from __future__ import annotations
-
 from deployments.spec.ensemble.text.tree import Mapping
 from deployments.spec.ensemble.workload.networks import (
     DEFAULT,

@@ -1,7 +1,5 @@
 """Read `.env` files and `env_file` by the rules of the compose specification."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping as Variables
 from types import MappingProxyType

@@ -1,7 +1,5 @@
 """Replace `$NAME` and `${NAME:-default}` in compose files as compose does. `${secret:NAME}` stays for the site."""
 
-from __future__ import annotations
-
 import re
 from collections import ChainMap
 from collections.abc import Iterator

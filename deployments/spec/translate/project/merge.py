@@ -1,7 +1,5 @@
 """Merge one compose file over another, and a service over the one that it extends, by the rules of compose."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """The name of a project: `COMPOSE_PROJECT_NAME`, else the last `name` of its files, else that of its folder."""
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections.abc import Mapping as Variables

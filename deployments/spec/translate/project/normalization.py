@@ -1,7 +1,5 @@
 """Bring the members that compose takes in several forms into the form that the readers expect."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from decimal import Decimal
 

@@ -3,8 +3,6 @@
 Rules go by this form. A key's name alone says nothing: a service may be called `test`, and a volume `labels`.
 """
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from typing import Final

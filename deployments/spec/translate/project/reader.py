@@ -1,7 +1,5 @@
 """Read compose files into one tree: variables replaced, services extended, files merged, others included."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Callable, Sequence
 from collections.abc import Mapping as Variables

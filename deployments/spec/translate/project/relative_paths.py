@@ -1,7 +1,5 @@
 """Relative paths of an included or extended compose file: they count from the folder of that file."""
 
-from __future__ import annotations
-
 import posixpath
 
 from deployments.spec.ensemble.text.tree import Mapping, Scalar, Sequence, Tree

@@ -3,8 +3,6 @@
 A reader that forgets a member, or a member of a later specification, thus makes a note and no silent difference.
 """
 
-from __future__ import annotations
-
 from deployments.spec.ensemble.problems import join_field_path
 from deployments.spec.ensemble.text.tree import Mapping, Sequence, Tree
 from deployments.spec.translate.notes import ComposeSection, TranslationNotes

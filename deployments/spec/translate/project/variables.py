@@ -1,7 +1,5 @@
 """The variables with which compose files are read: those of the caller, then those of `.env` files."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping as Variables
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Read the hooks of a service: `pre_start`, `post_start` and `pre_stop`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping as Variables
 from typing import Final
 

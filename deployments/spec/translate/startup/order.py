@@ -1,7 +1,5 @@
 """Read the order of services: `depends_on` with its conditions, and the members that imply one."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from typing import Final

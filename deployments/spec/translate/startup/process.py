@@ -1,7 +1,5 @@
 """Read the program of a service: its command, its terminal, and the ports at which it listens."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

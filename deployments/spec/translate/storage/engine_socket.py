@@ -1,7 +1,5 @@
 """Translate the two ways to the container engine's socket: a mount, and `use_api_socket`."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from deployments.rules.host_paths import ENGINE_SOCKET

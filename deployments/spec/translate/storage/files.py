@@ -3,8 +3,6 @@
 Files travel in parts, with their owners and modes. Where nothing can be uploaded, texts become a part of the ensemble.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Mapping as Variables

@@ -1,7 +1,5 @@
 """Read one item of a service's `volumes`, in the short or the long form."""
 
-from __future__ import annotations
-
 import posixpath
 from dataclasses import dataclass, replace
 

@@ -1,7 +1,5 @@
 """Translate the volumes of a service: named volumes, folders, and what ensembles lack."""
 
-from __future__ import annotations
-
 import hashlib
 import posixpath
 import re

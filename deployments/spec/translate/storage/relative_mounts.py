@@ -4,8 +4,6 @@ Each folder that a service writes is one volume, whose name does not depend on w
 folder inside it is a subpath, and a mount of a folder around it gets that volume at its place, too.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """Find the relative folders that services write, so that all services of a machine get the same files for them."""
 
-from __future__ import annotations
-
 import posixpath
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator

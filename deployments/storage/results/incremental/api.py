@@ -1,7 +1,5 @@
 """The REST resources with which a client downloads only those chunks of an allocation's results that it lacks."""
 
-from __future__ import annotations
-
 from itertools import chain
 from typing import Any
 

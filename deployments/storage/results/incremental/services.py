@@ -1,7 +1,5 @@
 """Describes a path of a version to a client that requests only the chunks it lacks, and records what has arrived."""
 
-from __future__ import annotations
-
 import os
 import posixpath
 from collections.abc import Iterator, Sequence

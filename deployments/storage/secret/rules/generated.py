@@ -3,8 +3,6 @@
 The name says what the value looks like. The kinds are those of Coolify's variables `SERVICE_KIND_ID`.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 import string

@@ -7,8 +7,6 @@ whose command has printed it. Everybody else sees `***`.
 Values are looked for line by line. A line shorter than `MIN_BYTES` cannot be hidden: its stand-in would be ambiguous.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Logins for image registries: secrets whose names say for which registry, and whose values are `USER:PASSWORD`."""
 
-from __future__ import annotations
-
 import re
 from itertools import takewhile
 from typing import Final

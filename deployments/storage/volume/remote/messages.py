@@ -1,7 +1,5 @@
 """Requests and responses about the volumes that an orchestrator has at a provider."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 from pydantic import ConfigDict, Field

@@ -1,7 +1,5 @@
 """The volumes that a provider has for a site, and the names under which an orchestrator asks for them."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 from pathlib import PurePosixPath

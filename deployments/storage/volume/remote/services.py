@@ -1,7 +1,5 @@
 """The orchestrator's rows of volumes on other sites: noted when they are mounted, compared, and given to a person."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Collection, Iterable, Mapping
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Checks of the claims that an identity provider makes about a person."""
 
-from __future__ import annotations
-
 import hashlib
 from hmac import compare_digest
 from typing import Any
@@ -92,7 +90,7 @@ def _decode_signed_token(
         raise UntrustedProviderError("its ID token was issued by somebody else") from None
     except jwt.InvalidAudienceError:
         raise UntrustedProviderError("its ID token is for another site") from None
-    except (jwt.ExpiredSignatureError, jwt.ImmatureSignatureError):
+    except jwt.ExpiredSignatureError, jwt.ImmatureSignatureError:
         raise UntrustedProviderError(
             "its ID token is not valid now: its clock or the clock of this site is wrong"
         ) from None
@@ -119,7 +117,7 @@ def has_signing_key(token: str, keys: Any) -> bool:
         _select_signing_key(keys, jwt.get_unverified_header(token).get("kid"))
     except UntrustedProviderError:
         return False
-    except (jwt.PyJWTError, TypeError, ValueError):
+    except jwt.PyJWTError, TypeError, ValueError:
         return True
     return True
 

@@ -1,7 +1,5 @@
 """Checks of an identity provider's discovery document; standard library only, since `./dms doctor` uses it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 WELL_KNOWN = "/.well-known/openid-configuration"

@@ -1,7 +1,5 @@
 """Which role and teams follow from a person's groups at the identity provider (`DMS_OIDC_GROUPS`)."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 from dataclasses import dataclass
 from typing import Any, Final

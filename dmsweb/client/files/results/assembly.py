@@ -6,8 +6,6 @@
 4. Finish the large files. The links come last, so that nothing is written through one.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import stat

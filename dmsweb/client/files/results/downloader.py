@@ -1,7 +1,5 @@
 """Downloads the stored results of a job for `run`, `wait`, `cp`, arrays and the Python API."""
 
-from __future__ import annotations
-
 import shlex
 import time
 from collections import defaultdict

@@ -3,8 +3,6 @@
 Names are compared in lower case, because many file systems do so.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

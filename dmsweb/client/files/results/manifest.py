@@ -1,7 +1,5 @@
 """Requests the manifest and the chunks of stored results, and tells the site what has arrived."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass

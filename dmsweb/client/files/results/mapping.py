@@ -1,7 +1,5 @@
 """Maps a path of a job's results to its place on this machine."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from contextlib import suppress

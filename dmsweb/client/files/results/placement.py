@@ -10,8 +10,6 @@
 What another run has left in a folder that receives results is moved aside, too.
 """
 
-from __future__ import annotations
-
 import errno
 import math
 import os

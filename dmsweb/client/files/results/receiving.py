@@ -1,7 +1,5 @@
 """The steps that all downloads of results share: stage, flush, place, and say what has happened."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress

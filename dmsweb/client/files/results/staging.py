@@ -7,8 +7,6 @@
 It is on the destination's file system, so that each file gets to its place with a rename.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

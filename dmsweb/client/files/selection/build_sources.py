@@ -1,7 +1,5 @@
 """Finds out which files of its folder a Dockerfile reads. Where that depends on a variable, it may read any."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Iterator, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Selects the files of a build, a bind mount or a copy. They may need credentials, so none is left out unasked."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence, Set
 from pathlib import Path

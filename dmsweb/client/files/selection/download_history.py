@@ -3,8 +3,6 @@
 A file counts as a result for as long as it has the size and the time with which it arrived.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import stat

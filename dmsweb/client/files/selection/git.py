@@ -3,8 +3,6 @@
 Git itself is asked only for its settings and its index. Without it, the default settings count, and no file is tracked.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Callable
@@ -105,7 +103,7 @@ def _find_git_folder(root: Path) -> Path | None:
             return None
         common = folder / "commondir"
         return folder / os.fsdecode(common.read_bytes().strip()) if common.is_file() else folder
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

@@ -1,7 +1,5 @@
 """A folder of this computer, as `select_files` reads it."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Collection

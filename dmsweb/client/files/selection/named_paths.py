@@ -1,7 +1,5 @@
 """Finds the paths of a folder that `--include` and the arguments of a command name."""
 
-from __future__ import annotations
-
 import glob
 import os
 import shlex

@@ -1,7 +1,5 @@
 """Tells people what has stayed at home, and how to send it."""
 
-from __future__ import annotations
-
 import os
 import posixpath
 import re

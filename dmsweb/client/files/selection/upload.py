@@ -1,7 +1,5 @@
 """Selects the files of a folder in which a command is going to work."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Gives a sentence its capital letter, unless it begins with a name."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -3,8 +3,6 @@
 A hint is written once, for the command line. A command that no page can replace, such as `up`, stays a command.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass

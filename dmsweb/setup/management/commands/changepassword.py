@@ -1,7 +1,5 @@
 """`changepassword`, which also works on a busy machine."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.contrib.auth.management.commands import changepassword

@@ -1,7 +1,5 @@
 """`check` also says what the site lacks."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.core.management.commands import check

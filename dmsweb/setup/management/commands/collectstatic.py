@@ -1,7 +1,5 @@
 """`collectstatic` first fetches the browser's libraries, which the repository does not contain."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.contrib.staticfiles.management.commands import collectstatic

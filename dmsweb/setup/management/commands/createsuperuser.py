@@ -1,7 +1,5 @@
 """`createsuperuser` creates an administrator: a person with a key, who is a root of the node."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.contrib.auth.management.commands import createsuperuser

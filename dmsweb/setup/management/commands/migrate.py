@@ -1,7 +1,5 @@
 """`migrate` leaves a complete site, by the code that prepares `./dms up`."""
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`move_database` takes a stopped site from SQLite to the PostgreSQL in DATABASE_URL."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

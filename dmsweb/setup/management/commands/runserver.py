@@ -1,7 +1,5 @@
 """`runserver` runs uvicorn, configured as under `./dms up`: Django's own server has no WebSockets."""
 
-from __future__ import annotations
-
 import os
 import threading
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """In every test of the engine, the rows after a step are the facts that its plan has expected."""
 
-from __future__ import annotations
-
 import pytest
 from django.utils import timezone
 

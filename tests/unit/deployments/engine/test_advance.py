@@ -1,7 +1,5 @@
 """Deployments pass through the expected statuses, and hold no resources after they end."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from types import SimpleNamespace
 from typing import Any

@@ -3,8 +3,6 @@
 `--hypothesis-show-statistics` shows how often the examples reach each action and each change of status.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Advancing deployments in a batch gives the same results as advancing them singly, with fewer queries."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Only its owner can restart or stop a single allocation."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

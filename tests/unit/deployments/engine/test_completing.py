@@ -1,7 +1,5 @@
 """A service that exits with 0 completes if its restart policy allows that, and the others keep running."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

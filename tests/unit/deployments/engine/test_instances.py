@@ -1,7 +1,5 @@
 """An allocation that moves gets a new instance; one that starts again where it was gets another attempt."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """If a site is lost during a launch, the whole launch is undone and placed again, and nothing runs twice."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

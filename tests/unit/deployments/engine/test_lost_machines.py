@@ -1,7 +1,5 @@
 """Redeployable instances of a lost local machine are placed again, but only after its lease has expired."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """After the migration, the engine continues from every state in which release 0.2.0 can leave its rows."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """A new deployment with the same name replaces the old one only once it is prepared."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

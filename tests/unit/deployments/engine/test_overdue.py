@@ -1,7 +1,5 @@
 """Work stops at its `max_runtime`: services complete, and tasks fail."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """A deadline counts only the time without progress: in a launch, an update and a later attempt, and on a lender."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 

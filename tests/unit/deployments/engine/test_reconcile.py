@@ -1,7 +1,5 @@
 """Single decisions of `reconcile`, from facts that are written out. `any_order` tries them in every order."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any

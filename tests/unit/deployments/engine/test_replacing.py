@@ -1,7 +1,5 @@
 """Redeployable instances that a provider has lost or stopped are placed again, and never run twice."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 import pytest

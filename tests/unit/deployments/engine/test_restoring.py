@@ -1,7 +1,5 @@
 """Deployments that stay stuck after a restart of the orchestrator are placed again or fail after a timeout."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any

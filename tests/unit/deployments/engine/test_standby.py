@@ -1,7 +1,5 @@
 """`redundancy` keeps instances prepared on other machines, and one takes over once its primary is certainly lost."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

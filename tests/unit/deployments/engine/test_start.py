@@ -1,7 +1,5 @@
 """Starting an ended deployment, or one of its allocations, again."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Replica groups start together or not at all, and dependency conditions apply across machines."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

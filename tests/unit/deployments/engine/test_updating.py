@@ -1,7 +1,5 @@
 """The effect of each field of `update` and `rollback`, and the progress that an update reports."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

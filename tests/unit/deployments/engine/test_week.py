@@ -1,7 +1,5 @@
 """A simulated week in which three sites are switched off, suspended and taken back at random."""
 
-from __future__ import annotations
-
 import pytest
 
 from bench.sim.homes import OUTAGES, Homes

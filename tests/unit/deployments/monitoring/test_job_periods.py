@@ -1,7 +1,5 @@
 """The periods of jobs that the engine runs, on this site's machine and on a lent one."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from unittest.mock import Mock

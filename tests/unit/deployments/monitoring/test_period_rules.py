@@ -1,7 +1,5 @@
 """How runs and timeline events become the periods and the strips of a job. Times are hours since its submission."""
 
-from __future__ import annotations
-
 import random
 from datetime import UTC, datetime, timedelta
 from itertools import pairwise

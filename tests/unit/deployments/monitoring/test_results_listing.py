@@ -1,7 +1,5 @@
 """The bounded listing of the files in a job's results."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """Every behavior that changes something checks the needs of waiting work, or has a reason not to."""
 
-from __future__ import annotations
-
 import json
 
 from deployments.needs.commands import AT_RISK

@@ -1,7 +1,5 @@
 """Commands name the waiting work from which they take something. The containers are played."""
 
-from __future__ import annotations
-
 import json
 from datetime import timedelta
 

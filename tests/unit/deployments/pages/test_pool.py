@@ -1,7 +1,5 @@
 """Machines lists own and lent machines, and shows no old answer as a fact."""
 
-from __future__ import annotations
-
 import pytest
 from django.core.cache import cache
 from django.test import Client

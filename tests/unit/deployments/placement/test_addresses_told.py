@@ -1,7 +1,5 @@
 """Allocations on several machines of one site learn where the others' public ports are: at their own machines."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

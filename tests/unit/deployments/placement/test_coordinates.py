@@ -1,7 +1,5 @@
 """Bids may tell where they come from: what light forbids is neither measured nor placed, and a lie gains nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Work runs on the machine or site that a request names, and no other site can take over that name."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """At the commit of an update, a new instance keeps its ports and learns which outdated ones are in its way."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A port listens on the address that the file names, and no release opens it to everybody instead."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

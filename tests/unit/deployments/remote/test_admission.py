@@ -1,7 +1,5 @@
 """Another site gets only what this one has bid for and allows, whatever its later messages say."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from datetime import timedelta
 from typing import Any

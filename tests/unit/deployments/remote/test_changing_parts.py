@@ -1,7 +1,5 @@
 """The orchestrator's end of a part that changes: it sends what it wants until the site reports that generation."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """The provider's end: a request is answered with rows, a bid binds, rounds of the orchestrator are kept apart."""
 
-from __future__ import annotations
-
 import json
 import time
 from dataclasses import replace

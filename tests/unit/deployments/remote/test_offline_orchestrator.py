@@ -1,7 +1,5 @@
 """A provider whose guest's site is offline, or which is off or suspended itself."""
 
-from __future__ import annotations
-
 import pytest
 from django.utils import timezone
 

@@ -1,7 +1,5 @@
 """A site whose work is on a machine that is offline, was taken back, or has paused that work."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

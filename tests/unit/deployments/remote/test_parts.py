@@ -1,7 +1,5 @@
 """The orchestrator's end: bids of other sites are taken for what they are, commits refused are asked for elsewhere."""
 
-from __future__ import annotations
-
 import threading
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """The progress bar of a job travels from its provider to its orchestrator in the regular reports."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

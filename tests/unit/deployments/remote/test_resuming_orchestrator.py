@@ -1,7 +1,5 @@
 """A site whose job is evicted, stopped or left on a lent machine, and which results the job continues with."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

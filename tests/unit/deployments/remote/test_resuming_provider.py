@@ -1,7 +1,5 @@
 """A provider keeps the results of a guest's job, and resumes the job after an eviction without the guest's site."""
 
-from __future__ import annotations
-
 import pytest
 from django.utils import timezone
 

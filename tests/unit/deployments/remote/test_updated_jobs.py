@@ -1,7 +1,5 @@
 """A provider's end of an update: outdated instances lend their room, and two instances of a name may run."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

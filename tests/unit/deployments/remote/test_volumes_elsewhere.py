@@ -1,7 +1,5 @@
 """The orchestrator names, remembers and follows the volumes of its people at a provider."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The provider's end of a part that changes: it follows the newest message, and each instance stands alone."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from datetime import timedelta

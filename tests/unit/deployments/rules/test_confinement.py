@@ -1,7 +1,5 @@
 """Nothing forbidden passes in any spelling, and nothing harmless is refused."""
 
-from __future__ import annotations
-
 import posixpath
 from typing import Any
 

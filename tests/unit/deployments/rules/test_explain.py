@@ -1,7 +1,5 @@
 """Reasons as people read them: every member there, numbers once, a hint for every named cause."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Which jobs end when a pool of disk space runs out, and how a job continues after a limit."""
 
-from __future__ import annotations
-
 import shlex
 
 import pytest

@@ -1,7 +1,5 @@
 """What a workload may use beyond its reservation, and which one ends when memory runs out."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """After which time an ensemble has ended, as far as its `max_runtime` says."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The table of arrows says what the design says."""
 
-from __future__ import annotations
-
 import re
 
 from django.conf import settings

@@ -1,7 +1,5 @@
 """Accounts, login links, passwords and roles."""
 
-from __future__ import annotations
-
 import threading
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """API tokens: what the person may do and the token covers; refusals say which of the two is missing."""
 
-from __future__ import annotations
-
 import json
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """A command line on another computer gets an API token, once a person has confirmed its code."""
 
-from __future__ import annotations
-
 import hashlib
 
 import pytest

@@ -1,7 +1,5 @@
 """Password hashes: their cost, their turn, and that older ones still open and are replaced."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Logging in: invitations, second factors, limits, the list of logins; each refused case, too."""
 
-from __future__ import annotations
-
 import threading
 from importlib import import_module
 

@@ -1,7 +1,5 @@
 """Logging in through an identity provider: who gets in, and each lie of a provider refused in words."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import jwt

@@ -1,7 +1,5 @@
 """The gate before whatever checks a password: which attempts come in, in what order, and what the others hear."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Revoked access stays revoked: in what a token has created, and after a restore."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Roles: given, changed and taken away, each at once, by nobody who holds less."""
 
-from __future__ import annotations
-
 import time
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """A service token opens one private service for a program, until it is revoked or the right ends."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from datetime import timedelta

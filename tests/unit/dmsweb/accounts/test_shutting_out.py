@@ -1,7 +1,5 @@
 """Disabling a person ends their rights, delegations and invitations. Enabling them brings their role back."""
 
-from __future__ import annotations
-
 import threading
 import time
 from datetime import timedelta

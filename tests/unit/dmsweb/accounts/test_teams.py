@@ -1,7 +1,5 @@
 """Teams: members see what is shared with them and act on it as their role there says; strangers get 404."""
 
-from __future__ import annotations
-
 import pytest
 from django.db import connection
 from django.test import Client

@@ -1,7 +1,5 @@
 """Taking a right lists the ways that stay open. The door agrees, and the named commands close them."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Each answer in the OpenAPI document names its members, and a shape changes nothing of what is sent."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any, TypedDict

@@ -1,7 +1,5 @@
 """Envelopes over REST, in the reference's shapes: no account is needed, the envelope alone counts."""
 
-from __future__ import annotations
-
 import json
 import threading
 import time

@@ -1,7 +1,5 @@
 """Every registered behavior over REST: reachable, authenticated, refused in words."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """REST takes compose files with their project folders, and says when to ask again for results."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Real answers agree with docs/openapi.json, and no request fails the site. Schemathesis writes and judges them."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Lists that are asked for what cannot be: a refusal that names what can."""
 
-from __future__ import annotations
-
 import pytest
 from rest_framework.test import APIClient
 

@@ -1,7 +1,5 @@
 """Requests as the original's programs write them: with all members of its types, and null for what is not set."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The browsable API: pages for browsers, JSON for programs, and nothing that the viewer may not see."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

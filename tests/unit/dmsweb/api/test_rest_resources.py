@@ -1,7 +1,5 @@
 """Lists over REST: own rows only, filtered, ordered, paged, in a constant number of queries; logs as text."""
 
-from __future__ import annotations
-
 import json
 import threading
 from datetime import timedelta

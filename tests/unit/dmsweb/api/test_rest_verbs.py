@@ -1,7 +1,5 @@
 """The usual verbs of REST resources do what their behaviors do, with the same rights and audit entries."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

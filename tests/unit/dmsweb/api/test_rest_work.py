@@ -1,7 +1,5 @@
 """The field `state`, and the resources of arrays, schedules, datasets and machines."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

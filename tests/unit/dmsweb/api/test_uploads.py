@@ -1,7 +1,5 @@
 """The endpoint for chunks of files: only who may deploy may upload."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

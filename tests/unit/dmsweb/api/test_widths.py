@@ -1,7 +1,5 @@
 """How wide a way is: bytes are sent for a while to a site that counts them. Over real connections."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The file of a backup: what was put in comes out, and nothing that was tampered with does."""
 
-from __future__ import annotations
-
 import gzip
 import io
 import json

@@ -1,7 +1,5 @@
 """When backups and proofs are due, whom their faults reach, and how rows follow the repository."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """Fixtures that the test modules of this folder share."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

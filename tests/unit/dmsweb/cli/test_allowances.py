@@ -1,7 +1,5 @@
 """Giving and withdrawing allowances: for whom they count, who may, what is told; at the door and in the admin."""
 
-from __future__ import annotations
-
 import pytest
 from django.urls import reverse
 from django.utils import timezone

@@ -1,7 +1,5 @@
 """One refusal lists all allowances that a file needs, and one command or one button gives them."""
 
-from __future__ import annotations
-
 import shlex
 
 import pytest

@@ -1,7 +1,5 @@
 """What `run` and `deployments wait` do and say at signals, timeouts and outages, each as a real process."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

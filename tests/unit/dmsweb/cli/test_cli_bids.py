@@ -1,7 +1,5 @@
 """Bids, shares and sites on the command line, from what REST answers."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`./dms cap` with contexts of keys in the keystore: what they revoke counts no longer, here and elsewhere."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterator

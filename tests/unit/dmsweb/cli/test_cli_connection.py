@@ -1,7 +1,5 @@
 """`machines connection`, and the questions that `invite --pool` and `join` ask."""
 
-from __future__ import annotations
-
 import io
 import json
 import sys

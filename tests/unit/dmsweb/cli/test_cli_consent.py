@@ -1,7 +1,5 @@
 """The commands with which people choose whose machines run their work, and owners pause lending."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The command line reads what people type for Docker and kubectl, and its lists fit a terminal."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """The help fits one screen, leads to every command, and begins with examples that parse."""
 
-from __future__ import annotations
-
 import shlex
 
 import click

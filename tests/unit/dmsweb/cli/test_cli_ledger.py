@@ -1,7 +1,5 @@
 """`./dms key` and `./dms cap` with keys on a hardware wallet, whose program is played by a stand-in."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

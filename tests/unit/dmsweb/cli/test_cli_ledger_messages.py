@@ -1,7 +1,5 @@
 """`./dms actor msg` in the name of a hardware wallet: a fresh key signs, and the wallet says that it may."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Which port `open`, `publish` and `service-token new` mean when the command names none."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """Long work goes on after each break, as long as it gets further."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

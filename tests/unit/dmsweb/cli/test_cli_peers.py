@@ -1,7 +1,5 @@
 """The verb `peers list` over canned answers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from dmsweb.cli.common.session import Session

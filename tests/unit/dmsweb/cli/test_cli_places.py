@@ -1,7 +1,5 @@
 """Commands choose a machine by its name, and say in plain words where work runs or why it cannot."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

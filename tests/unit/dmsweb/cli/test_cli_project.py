@@ -1,7 +1,5 @@
 """The command line takes the project from the folder as `deploy` does, and validates compose files."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The command line reads people's text files however their programs have saved them."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, seed
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The verb resources: the ledger, and beside it what others use of the machine."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

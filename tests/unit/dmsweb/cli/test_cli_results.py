@@ -1,7 +1,5 @@
 """The hints about results after a wait for a deployment."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

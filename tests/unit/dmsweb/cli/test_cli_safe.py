@@ -1,7 +1,5 @@
 """A log on a terminal: colours pass, nothing else steers it, wherever the chunks are cut."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

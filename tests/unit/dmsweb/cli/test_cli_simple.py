@@ -1,7 +1,5 @@
 """Verbs that are declared with `says` and `lists`, and lines that the types of answers have corrected."""
 
-from __future__ import annotations
-
 import ast
 import json
 import re

@@ -1,7 +1,5 @@
 """The files that `deploy` and `plan` take."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

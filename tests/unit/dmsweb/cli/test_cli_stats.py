@@ -1,7 +1,5 @@
 """The verb stats over canned answers: what it prints, when it prints again, when it ends."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

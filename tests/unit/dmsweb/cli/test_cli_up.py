@@ -1,7 +1,5 @@
 """What a first start prints, and where it does not print it."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

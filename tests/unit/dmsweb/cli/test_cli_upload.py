@@ -1,7 +1,5 @@
 """Upload of files beside a compose file: it continues, sends only what changed, and names what is too large."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

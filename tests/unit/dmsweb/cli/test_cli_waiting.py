@@ -1,7 +1,5 @@
 """A command that waits says for what."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import click

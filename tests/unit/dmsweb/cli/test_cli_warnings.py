@@ -1,7 +1,5 @@
 """What has no effect is told before a node is asked for anything, and --strict refuses it."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

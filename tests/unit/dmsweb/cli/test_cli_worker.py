@@ -1,7 +1,5 @@
 """`./dms worker` in front: which homes it refuses, and what it says when the worker ends."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`compose up --exit-code-from` ends when the site refuses to tell of the service, or to stop the project."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 from unittest.mock import Mock

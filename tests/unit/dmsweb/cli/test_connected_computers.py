@@ -1,7 +1,5 @@
 """A computer joins a private network by its public key, and leaves with the right of its person. Routers are played."""
 
-from __future__ import annotations
-
 import base64
 import random
 import subprocess

@@ -1,7 +1,5 @@
 """Folders from which images are built, in the text of an ensemble."""
 
-from __future__ import annotations
-
 import io
 import os
 import tarfile

@@ -1,7 +1,5 @@
 """The demo chooses an executor that works, or names one step that helps; it is quiet, and cleans up when it fails."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

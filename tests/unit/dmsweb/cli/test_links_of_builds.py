@@ -1,7 +1,5 @@
 """Links that lead out of a folder travel only for an image, and only a build sees them."""
 
-from __future__ import annotations
-
 import io
 import tarfile
 from pathlib import Path

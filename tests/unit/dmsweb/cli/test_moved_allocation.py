@@ -1,7 +1,5 @@
 """After a move, an allocation's id means the new instance everywhere, and the old one is there on request."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Commands change only what their options name, and ask before an unchanged service loses files."""
 
-from __future__ import annotations
-
 import io
 import sys
 from typing import Any

@@ -1,7 +1,5 @@
 """A machine redeems its invitation at a site that listens with a certificate it made itself, over real TLS."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

@@ -1,7 +1,5 @@
 """Which volume `volumes sync` and `volumes fill` write to."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from dmsweb.client.volumes.lookup import CREATE, get_or_create_volume

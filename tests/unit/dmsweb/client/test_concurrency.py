@@ -1,7 +1,5 @@
 """The Python API in threads, worker processes and notebooks: each caller gets its own response."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import json

@@ -1,7 +1,5 @@
 """`Job.logs` and `Job.wait` over a connection that fails, while the job changes its attempt and its machine."""
 
-from __future__ import annotations
-
 import random
 import socket
 import threading

@@ -1,7 +1,5 @@
 """An upload skips unchanged files, and still gives the site exactly the files of today."""
 
-from __future__ import annotations
-
 import math
 import mmap
 import os

@@ -1,7 +1,5 @@
 """`--secret` finds its value in the shell or in the project's `.env`, and never repeats a value in an error."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

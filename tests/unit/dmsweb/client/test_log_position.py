@@ -1,7 +1,5 @@
 """A log that is read again after a broken connection continues at the same byte."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator, Mapping
 from contextlib import suppress

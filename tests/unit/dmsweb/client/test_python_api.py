@@ -1,7 +1,5 @@
 """The parts of the Python API that need no site: arguments, logins, outages and prices."""
 
-from __future__ import annotations
-
 import inspect
 import json
 import random

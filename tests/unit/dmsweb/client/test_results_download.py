@@ -1,7 +1,5 @@
 """The download of stored results: only missing chunks travel, and the manifest is not trusted."""
 
-from __future__ import annotations
-
 import cProfile
 import io
 import json

@@ -1,7 +1,5 @@
 """Downloaded results destroy no file, mix no runs, and plant no code."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import time

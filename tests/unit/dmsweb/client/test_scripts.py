@@ -1,7 +1,5 @@
 """What `run` and `Client.run` make of a script: its project, its command, its files, and the hints after a failure."""
 
-from __future__ import annotations
-
 import subprocess
 from dataclasses import dataclass, field
 from pathlib import Path

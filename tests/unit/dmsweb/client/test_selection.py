@@ -1,7 +1,5 @@
 """What an upload takes along, what stays at home, and what people are told about that."""
 
-from __future__ import annotations
-
 import os
 import random
 from dataclasses import replace

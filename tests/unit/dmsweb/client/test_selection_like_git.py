@@ -1,7 +1,5 @@
 """An upload leaves out what Git ignores. Git is the judge."""
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

@@ -1,7 +1,5 @@
 """A wait reads after live updates, and still ends if they are lost or unavailable."""
 
-from __future__ import annotations
-
 import json
 import math
 import threading

@@ -1,7 +1,5 @@
 """DATABASE_URL, with libpq as the judge."""
 
-from __future__ import annotations
-
 from urllib.parse import quote
 
 import pytest

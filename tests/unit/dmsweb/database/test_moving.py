@@ -1,7 +1,5 @@
 """A site moves from SQLite to PostgreSQL with every row of every table, or not at all."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Each lack is named with its cost and how to mend it."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

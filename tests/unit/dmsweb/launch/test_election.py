@@ -1,7 +1,5 @@
 """What a supervisor without a role does with the news of its elector."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """The owner sees and sets the firewall: by behaviors, on its page, on the command line and with `doctor`."""
 
-from __future__ import annotations
-
 import pytest
 
 from capabilities.models import AuditEntry

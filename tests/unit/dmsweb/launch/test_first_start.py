@@ -1,7 +1,5 @@
 """What `./dms` installs at its first start, and in which order."""
 
-from __future__ import annotations
-
 import json
 import runpy
 import shutil

@@ -1,7 +1,5 @@
 """Processes forked from a loaded one are the supervisor's own, as if it had started them."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

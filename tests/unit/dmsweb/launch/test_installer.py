@@ -1,7 +1,5 @@
 """Packages are installed by uv with what people have set for pip."""
 
-from __future__ import annotations
-
 from dmsweb.launch.installer import build_uv_environment, build_uv_options, parse_pip_settings
 
 LISTING = """\

@@ -1,7 +1,5 @@
 """The kit of a new host, in a home that has secrets already."""
 
-from __future__ import annotations
-
 import pytest
 
 from capabilities.key.rules.keys import PrivateKey

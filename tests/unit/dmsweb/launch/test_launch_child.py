@@ -1,7 +1,5 @@
 """One supervised process: keys by pipe, back-off, group, log."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

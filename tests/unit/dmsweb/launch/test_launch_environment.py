@@ -1,7 +1,5 @@
 """Where a checkout lies, and under which locale somebody works, is nobody's fault: it starts."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Log rotation, the sprite of icons, the environment's stamp, the oldest Python."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The listening socket and what is said when there is none."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """The question to /readyz never blocks, waits for whoever listens, and asks again."""
 
-from __future__ import annotations
-
 import socket
 
 from dmsweb.launch.processes.readiness import REQUEST_TIMEOUT_S, ReadinessProbe

@@ -1,7 +1,5 @@
 """The lock is the truth; files that lie or are damaged do no harm."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A start may take as long as it gets on, and is given up when nothing goes on any more."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """`up` remembers address, port and TLS, and says when it cannot use them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What keeps the memory of a site's processes small. Each test needs an interpreter of its own."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """The network's packages: where they cannot be built a site goes on without, says why, and tries again."""
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

@@ -1,7 +1,5 @@
 """What an installation decides before it changes the machine."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

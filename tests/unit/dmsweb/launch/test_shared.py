@@ -1,7 +1,5 @@
 """What machines of one site share: which addresses can be, and where they are kept."""
 
-from __future__ import annotations
-
 import stat
 from pathlib import Path
 

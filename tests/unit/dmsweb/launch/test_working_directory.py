@@ -1,7 +1,5 @@
 """A site starts from any folder, whatever Python files lie there."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

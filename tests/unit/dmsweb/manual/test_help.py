@@ -1,7 +1,5 @@
 """Help shows the manual in the dashboard, and finds its sections."""
 
-from __future__ import annotations
-
 import random
 import re
 import tomllib

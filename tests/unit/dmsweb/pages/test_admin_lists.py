@@ -1,7 +1,5 @@
 """The admin's main lists and the pages of their rows: cells, filters, links, actions, and number of queries."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 from html import unescape

@@ -1,7 +1,5 @@
 """Before and after in the audit log: whatever a behavior changes, however it does, and nothing that is secret."""
 
-from __future__ import annotations
-
 import json
 import re
 import time

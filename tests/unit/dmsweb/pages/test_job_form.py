@@ -1,7 +1,5 @@
 """The form for a job does what `run` does, and every form begins with a size that fits."""
 
-from __future__ import annotations
-
 import base64
 import gzip
 import json

@@ -1,7 +1,5 @@
 """The head of a job's page, its card "Where it ran", and the same facts in the REST API."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

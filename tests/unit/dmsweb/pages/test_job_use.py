@@ -1,7 +1,5 @@
 """The card Use and its REST resource."""
 
-from __future__ import annotations
-
 import time
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """A role whose token is revoked or has expired is not shown as if it held."""
 
-from __future__ import annotations
-
 import pytest
 from django.utils import timezone
 

@@ -1,7 +1,5 @@
 """The bar of how long something still counts: its marks can be read."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 from dmsweb.pages.rules import list_lifetime_marks

@@ -1,7 +1,5 @@
 """Rows of the list open and stop their work, and a selection is stopped or deleted after one confirmation."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

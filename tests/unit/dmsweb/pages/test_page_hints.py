@@ -1,7 +1,5 @@
 """Hints and refusals as a page shows them."""
 
-from __future__ import annotations
-
 import random
 import re
 

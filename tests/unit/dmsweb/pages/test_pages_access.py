@@ -1,7 +1,5 @@
 """Who may open what: nobody without logging in, strangers get 404, what is not allowed is not offered."""
 
-from __future__ import annotations
-
 import pytest
 from django.test import Client
 

@@ -1,7 +1,5 @@
 """The admin: every model is there, rows with invariants cannot be changed, actions go through the door."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

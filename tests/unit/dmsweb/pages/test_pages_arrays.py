@@ -1,7 +1,5 @@
 """An array is one line among the deployments, has a page with its tasks, and comes from the form."""
 
-from __future__ import annotations
-
 import csv
 import io
 import re

@@ -1,7 +1,5 @@
 """The node's page and form of figures, price and preferences."""
 
-from __future__ import annotations
-
 import pytest
 from django.utils import timezone
 

@@ -1,7 +1,5 @@
 """The page of capabilities: what was granted as trees, why and why not, granting, handing on and revoking."""
 
-from __future__ import annotations
-
 import json
 import re
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Runs side by side: their order, what differs between them, who sees what, and what a comparison costs."""
 
-from __future__ import annotations
-
 import csv
 import io
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """The question of consent in the dashboard, and how pages, the admin and REST show a connection."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Plan, queue and drain as people meet them on pages and in the API."""
 
-from __future__ import annotations
-
 import json
 from datetime import timedelta
 

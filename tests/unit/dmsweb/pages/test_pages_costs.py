@@ -1,7 +1,5 @@
 """The pages and commands about costs show each person what they may see, and keep their text as text."""
 
-from __future__ import annotations
-
 import csv
 import io
 import secrets

@@ -1,7 +1,5 @@
 """The queue, volumes, datasets and chains, for a member who has only the pages."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The pages of deployments: list, detail, editor."""
 
-from __future__ import annotations
-
 import json
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """The page "New deployment" deploys what its fields say, and its summary answers them."""
 
-from __future__ import annotations
-
 import shlex
 
 import pytest

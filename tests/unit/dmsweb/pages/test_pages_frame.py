@@ -1,7 +1,5 @@
 """The frame of every page: the site's name, the sidebar, the path and the search."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

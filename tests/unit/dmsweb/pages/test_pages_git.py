@@ -1,7 +1,5 @@
 """The form makes a deployment from the address of a Git repository."""
 
-from __future__ import annotations
-
 import pytest
 
 from deployments.access.worker_interfaces import WORKER_INTERFACES

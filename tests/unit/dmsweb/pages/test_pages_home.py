@@ -1,7 +1,5 @@
 """Home and the list of deployments, as a person without special rights reads them."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """The page "Lending" shows an owner the work of other sites, and "Where my work runs" shows people their choices."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """The page of messages that have not arrived: over all sites, filtered, paged, and what its buttons do."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What the pages of peers say of the network: state with its reason, score with reasons, bans, ways, topics."""
 
-from __future__ import annotations
-
 import pytest
 from django.db import connection
 from django.test.utils import CaptureQueriesContext

@@ -1,7 +1,5 @@
 """The pages of nodes: what the machine is, offers, holds, used and did; onboarding with every error at its field."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """The table of known sites, and the page of one: what is shown to whom, and what the buttons do."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """The pages of other sites and of jobs: what is offered to whom, and what the buttons do."""
 
-from __future__ import annotations
-
 import pytest
 from django.test import Client
 

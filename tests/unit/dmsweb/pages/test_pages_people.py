@@ -1,7 +1,5 @@
 """The page of people: for who may see accounts; it offers and does what the person may."""
 
-from __future__ import annotations
-
 import pytest
 
 from capabilities.people.models import Membership, Organisation, Team, TeamMembership

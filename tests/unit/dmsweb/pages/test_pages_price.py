@@ -1,7 +1,5 @@
 """The sum for an hour is the same in bids, plans and pages, and people are asked above their limit."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

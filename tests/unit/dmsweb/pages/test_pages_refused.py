@@ -1,7 +1,5 @@
 """A refusal that no view has caught is a page in its own words, with its own status."""
 
-from __future__ import annotations
-
 import pytest
 from django.http import HttpRequest, HttpResponse
 from django.urls import path

@@ -1,7 +1,5 @@
 """The page of what other sites have asked bids for: who, what was answered with which price or reasons, the end."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 from html import unescape

@@ -1,7 +1,5 @@
 """Schedules in the form, the list and the search."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """What the pages of deployments show of other sites: bids of every round, shares, the graph, and jobs."""
 
-from __future__ import annotations
-
 import itertools
 import math
 import random

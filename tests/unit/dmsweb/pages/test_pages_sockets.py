@@ -1,7 +1,5 @@
 """WebSockets of the pages: refused cases first, then what a person who is logged in gets."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

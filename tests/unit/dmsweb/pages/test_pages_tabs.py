@@ -1,7 +1,5 @@
 """The tabs of a deployment: addresses with its name, the one primary action, and the words of the first screen."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 

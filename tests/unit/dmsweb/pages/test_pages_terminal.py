@@ -1,7 +1,5 @@
 """The terminal's page: who gets it, what its policy lets in, and where it is offered."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Numbers, times and states in words."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """Dependent jobs and arrays appear as a line of steps."""
 
-from __future__ import annotations
-
 import pytest
 
 from deployments.models import Wait

@@ -1,7 +1,5 @@
 """Refusals show no regular expression, no Python value, and no DID whose name is known."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Pages say each thing once, and their bars and help fit what they stand beside."""
 
-from __future__ import annotations
-
 import re
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """No page is the answer to a form that has changed something, so a reload repeats nothing."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

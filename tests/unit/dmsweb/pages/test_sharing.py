@@ -1,7 +1,5 @@
 """The owner of a deployment shares it with a person, who may then do what the chosen level includes."""
 
-from __future__ import annotations
-
 from functools import partial
 from types import SimpleNamespace
 

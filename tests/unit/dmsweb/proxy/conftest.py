@@ -1,7 +1,5 @@
 """Fixtures that the test modules of this folder share."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from typing import Any

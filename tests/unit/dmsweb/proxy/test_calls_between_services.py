@@ -1,7 +1,5 @@
 """The page of a service may call the other services of its deployment in a visitor's name. No other page may."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

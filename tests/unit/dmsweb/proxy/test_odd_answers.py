@@ -1,7 +1,5 @@
 """The proxy passes on what curl takes, changes no path, and gives no visitor the rest of another one's answer."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re

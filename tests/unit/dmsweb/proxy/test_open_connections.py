@@ -1,7 +1,5 @@
 """The access matrix of open connections: every kind of long connection against every way in which a right ends."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import threading

@@ -1,7 +1,5 @@
 """Hosts of services, and the headers that pass: decided without a network."""
 
-from __future__ import annotations
-
 import pytest
 
 from deployments.access.open.rules import TOKEN_PREFIX, suggest_web_names

@@ -1,7 +1,5 @@
 """A publication belongs to one deployment, ends with its reason, and shows wherever the deployment does."""
 
-from __future__ import annotations
-
 import json
 from datetime import timedelta
 from importlib import import_module

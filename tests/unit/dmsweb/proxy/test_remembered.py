@@ -1,7 +1,5 @@
 """The web process remembers the names of the site for a moment."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

@@ -1,7 +1,5 @@
 """The web address of a service leads to its copies that are ready, over updates too. Their containers are played."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

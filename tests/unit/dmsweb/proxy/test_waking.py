@@ -1,7 +1,5 @@
 """Requests wake a service, count as its use and load, and carry keys that it never sees. Its containers are played."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from dataclasses import replace

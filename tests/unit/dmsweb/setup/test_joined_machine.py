@@ -1,7 +1,5 @@
 """What a machine that becomes a node of a site is called."""
 
-from __future__ import annotations
-
 import pytest
 
 from capabilities.key.rules.did import encode_did_key

@@ -1,7 +1,5 @@
 """The certificate that a site makes itself, and the key that belongs to it."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The first start makes keys, node, administrator and local token; every later one finds them."""
 
-from __future__ import annotations
-
 import stat
 import uuid
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Each thing that a site lacks is a system check with the command that mends it, and the pages say what they can."""
 
-from __future__ import annotations
-
 import httpx
 import pytest
 from django.core.checks import registry

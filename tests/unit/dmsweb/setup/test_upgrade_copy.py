@@ -1,7 +1,5 @@
 """The copy of the databases that goes before an upgrade."""
 
-from __future__ import annotations
-
 import errno
 from unittest.mock import Mock
 

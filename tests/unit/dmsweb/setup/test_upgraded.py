@@ -1,7 +1,5 @@
 """After an upgrade, `doctor` names the steps that apply to the site."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A site whose worker runs is late, and not dead."""
 
-from __future__ import annotations
-
 import os
 import time
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Which sweeps rest, and which rows end their rest."""
 
-from __future__ import annotations
-
 import time
 from datetime import timedelta
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The site's settings and the first run: what is stored counts, the environment wins, and tests tell the truth."""
 
-from __future__ import annotations
-
 import base64
 import json
 import socket

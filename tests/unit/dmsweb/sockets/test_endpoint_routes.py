@@ -1,7 +1,5 @@
 """The routes that a web process serves to the streams of the iroh endpoint."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 

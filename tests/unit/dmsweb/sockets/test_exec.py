@@ -3,8 +3,6 @@
 Real containers and sandboxes are in tests/integration/test_terminals.py and tests/e2e/test_exec.py.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Sockets end with what let them in: an account shut out, a token revoked, a logout, a team left; each at once."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

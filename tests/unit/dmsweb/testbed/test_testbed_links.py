@@ -1,7 +1,5 @@
 """Cutting and slowing links: what a person writes, and the rules that come of it."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

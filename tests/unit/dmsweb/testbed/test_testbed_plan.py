@@ -1,7 +1,5 @@
 """Names and addresses of a test-bed: they follow from its folder, and nobody has one twice."""
 
-from __future__ import annotations
-
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The delaying relay: packets go on later, in order, and none is lost before the queue is full."""
 
-from __future__ import annotations
-
 import select
 import socket
 from dataclasses import replace

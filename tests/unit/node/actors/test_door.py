@@ -1,7 +1,5 @@
 """The in-site door: whoever asks is checked in the same place, and every refusal speaks."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """Signed envelopes through the door: each check, in the order in which they protect."""
 
-from __future__ import annotations
-
 import threading
 import time
 from dataclasses import replace

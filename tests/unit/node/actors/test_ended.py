@@ -1,7 +1,5 @@
 """Who was ended stays out, whatever others gave it, until it is invited again; `cap check` says the same."""
 
-from __future__ import annotations
-
 import time
 from datetime import timedelta
 from importlib import import_module

@@ -1,7 +1,5 @@
 """Envelopes: exact bytes, strict reading, signatures over everything, replies."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Handles: the JSON of the wire, the text of the logs, both read back."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

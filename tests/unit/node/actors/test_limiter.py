@@ -1,7 +1,5 @@
 """The limiter counts running handlers by class and topic."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The mailbox holds so much and no more, and loses nothing of it."""
 
-from __future__ import annotations
-
 import threading
 from functools import partial
 

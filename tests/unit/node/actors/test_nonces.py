@@ -1,7 +1,5 @@
 """A nonce is accepted once, by whichever process or thread comes first, until its envelope has long expired."""
 
-from __future__ import annotations
-
 import threading
 import time
 from dataclasses import replace

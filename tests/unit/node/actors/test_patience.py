@@ -1,7 +1,5 @@
 """How many refusals an address may cause."""
 
-from __future__ import annotations
-
 import pytest
 from django.core.cache import cache
 from hypothesis import given

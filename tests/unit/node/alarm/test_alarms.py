@@ -1,7 +1,5 @@
 """What operators are told: once while it lasts, and again after it was mended."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Allowances as text: what covers what, and what people write; and the list of an earlier release, taken over."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Addresses, keep rules, the choice of a snapshot, and restic's faults."""
 
-from __future__ import annotations
-
 import random
 import re
 from datetime import UTC, datetime, timedelta

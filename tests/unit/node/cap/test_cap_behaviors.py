@@ -1,7 +1,5 @@
 """Capabilities through the door: contexts shown, anchors all or nothing, roots never, grants only of what one holds."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterator

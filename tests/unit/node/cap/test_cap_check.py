@@ -1,7 +1,5 @@
 """May WHO do CAN? The answer is what the door does, and at another site a yes only where that is certain."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Grants that end: told in time, told once, and given again with an overlap."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 

@@ -1,7 +1,5 @@
 """Benchmarks: what tools print, the life of a run as rows, and the behaviors of machine capability."""
 
-from __future__ import annotations
-
 import json
 from datetime import timedelta
 from typing import Any

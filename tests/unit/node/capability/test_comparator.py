@@ -1,7 +1,5 @@
 """The capability comparator: each part with its verdict, and the rank that preferences weigh."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 
 import pytest

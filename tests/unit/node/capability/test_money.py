@@ -1,7 +1,5 @@
 """Prices for an hour: what owners write, what a bid says, and the sum for people. All arithmetic is exact."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 
 import pytest

@@ -1,7 +1,5 @@
 """Which address of the site others agree on: several, in different networks, and nothing that no stranger sees."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """The comparator of preferences: each policy's reasons, exact bounds, opening hours over midnight and summer time."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from typing import Any

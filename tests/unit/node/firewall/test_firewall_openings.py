@@ -1,7 +1,5 @@
 """The text of an address that an owner allows."""
 
-from __future__ import annotations
-
 from ipaddress import IPv4Network
 
 import pytest

@@ -1,7 +1,5 @@
 """Gossip in a shared pool: who learns of whom, who may work here, and what follows when a membership ends."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import dataclass, field, replace
 from unittest.mock import patch

@@ -1,7 +1,5 @@
 """The records of sites: read as they were signed, and refused when another site has changed them."""
 
-from __future__ import annotations
-
 import json
 import time
 

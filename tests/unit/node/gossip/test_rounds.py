@@ -1,7 +1,5 @@
 """Simulated rounds of gossip: how fast a change spreads, and how large a round is."""
 
-from __future__ import annotations
-
 import math
 from random import Random
 

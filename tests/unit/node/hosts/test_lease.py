@@ -1,7 +1,5 @@
 """When a host may take the lead."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from hypothesis import given

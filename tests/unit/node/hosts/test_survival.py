@@ -1,7 +1,5 @@
 """Whether a site would outlive each of its hosts."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """What images add to a disk, and which of them go first."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Any
 

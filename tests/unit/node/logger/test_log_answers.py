@@ -1,7 +1,5 @@
 """A target that answers 200 has not taken every line: refusals are said, what it cannot take now is sent again."""
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Lines as JSON with ids; settings as a whole or not at all; a target that fails costs nobody anything."""
 
-from __future__ import annotations
-
 import json
 import logging
 import subprocess

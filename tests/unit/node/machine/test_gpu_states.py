@@ -1,7 +1,5 @@
 """GPUs on a node's page and in its metrics: figures, who holds them, and their past."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

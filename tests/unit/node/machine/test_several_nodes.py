@@ -1,7 +1,5 @@
 """A site of several machines: which node is meant, and whose machine is looked at."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

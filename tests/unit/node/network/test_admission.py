@@ -1,7 +1,5 @@
 """Verdicts on gossiped messages: as the reference's, cheapest check first, nothing that grows without bound."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Token buckets: never more than the burst and what the time has given, whoever asks and however."""
 
-from __future__ import annotations
-
 from hypothesis import given, settings
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """Floods in a simulated mesh: flooders are banned by their neighbours, honest messages and revocations get through."""
 
-from __future__ import annotations
-
 import pytest
 
 from bench.sim.flooding import KINDS, Flooded

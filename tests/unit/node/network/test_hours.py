@@ -1,7 +1,5 @@
 """The simulated hours: services are placed anew, none runs twice, nothing leaks; and what would be wrong is noticed."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Sampling for bids: the orchestrator hears of about as many providers as it wants, not of all."""
 
-from __future__ import annotations
-
 import statistics
 
 import pytest

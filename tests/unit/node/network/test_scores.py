@@ -1,7 +1,5 @@
 """Scores of peers: the reference's thresholds, reasons that add up, bans that expire."""
 
-from __future__ import annotations
-
 from hypothesis import given, settings
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """Real receivers, and the worker's part of sending."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

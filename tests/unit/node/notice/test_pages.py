@@ -1,7 +1,5 @@
 """The bell, the list of notices, and the page of channels."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Addresses of channels, and the pauses between tries."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Notices reach real receivers at least once, and only those who may have them."""
 
-from __future__ import annotations
-
 import logging
 import ssl
 import time

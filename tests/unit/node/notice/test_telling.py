@@ -1,7 +1,5 @@
 """A cause is one notice for each person whom it concerns."""
 
-from __future__ import annotations
-
 from dmsweb.accounts.roles import assign_role
 from dmsweb.accounts.services import create_user, set_user_active
 from node.models import Notice

@@ -1,7 +1,5 @@
 """Timelines as files: one object a line, or a table that no spreadsheet executes."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

@@ -1,7 +1,5 @@
 """Announcements to open pages: coalesced, after commit, never raising, really published."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

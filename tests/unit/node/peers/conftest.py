@@ -1,7 +1,5 @@
 """Fixtures that the test modules of this folder share."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.node.fake_site import FakeSite, make_reachable

@@ -1,7 +1,5 @@
 """Addresses of sites, and the record in which a site signs its own."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The address of an iroh endpoint, alone and in an invitation link."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

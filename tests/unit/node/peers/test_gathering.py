@@ -1,7 +1,5 @@
 """For whom a broadcast is published and answers are gathered: for this site's own people alone."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 

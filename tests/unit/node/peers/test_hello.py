@@ -1,7 +1,5 @@
 """Hello between sites: clocks, addresses, revocations pulled and pushed."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable

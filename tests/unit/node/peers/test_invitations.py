@@ -1,7 +1,5 @@
 """Invitation links: read as they were written, refused when anything was changed."""
 
-from __future__ import annotations
-
 import base64
 import json
 

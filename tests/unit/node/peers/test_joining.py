@@ -1,7 +1,5 @@
 """Inviting, joining, ending: what each side holds afterwards, and every reason why not."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Which of a site's addresses is asked how far and how wide the way to it is."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Multiaddrs: what is one, whose it is, and what is wrong with those that are none."""
 
-from __future__ import annotations
-
 import pytest
 
 from capabilities.key.rules.did import encode_did_key

@@ -1,7 +1,5 @@
 """What is said of the libp2p host where none runs, or where it has just gone."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import Any

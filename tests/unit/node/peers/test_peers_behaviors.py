@@ -1,7 +1,5 @@
 """Behaviors about other sites: who is known, whether it answers, and messages through this site."""
 
-from __future__ import annotations
-
 import json
 from datetime import timedelta
 

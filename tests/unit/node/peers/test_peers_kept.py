@@ -1,7 +1,5 @@
 """What is kept of other sites: blocked ones, their history, messages that did not arrive; reaching new ones."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """`join` and `doctor` check both directions to another site, and say what will fail and what helps."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

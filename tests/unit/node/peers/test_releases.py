@@ -1,7 +1,5 @@
 """A site whose release is too old is refused in both directions, by the release that it reports now."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

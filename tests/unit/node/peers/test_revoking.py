@@ -1,7 +1,5 @@
 """Revocations on their topic: told once by who did not hear them there, taken in from anybody, never a forged one."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import dataclass, field, replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Messages to another site: delivered, refused there, or unreachable at a named step."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

@@ -1,7 +1,5 @@
 """Many sites asked at the same time, and broadcasts: how it ended at each, in the order in which it ends."""
 
-from __future__ import annotations
-
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor, wait

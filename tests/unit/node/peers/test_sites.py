@@ -1,7 +1,5 @@
 """What sites are called: as they say, told apart where two say the same, also where a site owns something here."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Weekly hours: how they are read, and their periods."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """Cron lines and intervals: how they are read and said, and when they are due."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

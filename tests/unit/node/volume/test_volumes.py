@@ -1,7 +1,5 @@
 """What lies in volumes counts once: for who writes it now, then by itself."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Signs of life: a node whose worker vanishes is lost, one that stops is offline, and both come back."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """Inviting a machine: one link, one use; what it is worth is sealed for whoever uses it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from datetime import timedelta

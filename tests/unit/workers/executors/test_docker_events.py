@@ -1,7 +1,5 @@
 """Ends that an engine reports: once in each subscription, and again by the engine that follows it."""
 
-from __future__ import annotations
-
 import io
 import json
 import threading

@@ -1,7 +1,5 @@
 """The options of containers, from the ensemble's text to the engine's document."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

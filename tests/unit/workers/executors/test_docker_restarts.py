@@ -1,7 +1,5 @@
 """Whether an end belongs to the engine's restart, at the edges of the times."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 from datetime import UTC, datetime, timedelta

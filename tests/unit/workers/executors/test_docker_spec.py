@@ -1,7 +1,5 @@
 """Requests as the engine's documents, GPUs as options, ends as causes: without an engine."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

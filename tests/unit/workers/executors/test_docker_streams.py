@@ -1,7 +1,5 @@
 """Log frames, pull events, addresses, discovery: without an engine."""
 
-from __future__ import annotations
-
 import os
 import socket
 import threading

@@ -1,7 +1,5 @@
 """How a Dockerfile is read: as the engine reads it, without what a build may not do on somebody else's machine."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """What differs between engines: their traits, and archives for Podman."""
 
-from __future__ import annotations
-
 import io
 import tarfile
 from pathlib import Path, PurePosixPath

@@ -1,7 +1,5 @@
 """Whether an image, a toolkit, an engine and a driver's options fit the GPU work of a machine."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

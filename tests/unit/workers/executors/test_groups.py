@@ -1,7 +1,5 @@
 """Figures from control groups, read from trees as the kernel writes them: version 1 and version 2."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from workers.executors import usage

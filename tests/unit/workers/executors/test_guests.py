@@ -1,7 +1,5 @@
 """How a guest is started and asked: the options that its safety rests on, and an agent that answers anything."""
 
-from __future__ import annotations
-
 import json
 import platform
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Hooks from the compose file to the request for their container, and the journal with their output."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """NVIDIA GPUs without NVIDIA's toolkit, on an emulated driver: no GPU exists on a test machine."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

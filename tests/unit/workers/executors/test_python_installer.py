@@ -1,7 +1,5 @@
 """The installer's decisions about PyTorch, its reading of uv's output, and the node's reading of its report."""
 
-from __future__ import annotations
-
 import ast
 import os
 import re

@@ -1,7 +1,5 @@
 """Readings of a log that is just being written: what may be left out of it, and what never."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import threading

@@ -1,7 +1,5 @@
 """When the recording of a task's output counts as complete, and the times of what it has missed."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from pathlib import Path

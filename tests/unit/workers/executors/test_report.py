@@ -1,7 +1,5 @@
 """What the worker tells of the executors on its machine."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.models import Node, NodeEvent

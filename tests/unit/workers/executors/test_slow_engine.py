@@ -1,7 +1,5 @@
 """The first contact with an engine tells a slow one from one that hangs."""
 
-from __future__ import annotations
-
 import json
 import socket
 import threading

@@ -1,7 +1,5 @@
 """What else runs on the machine, as rows: over a stand-in engine."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.models import ForeignContainer

@@ -1,7 +1,5 @@
 """The log of a container with a terminal has no frames, and is read as stdout."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

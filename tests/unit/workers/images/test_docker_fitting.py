@@ -1,7 +1,5 @@
 """Which images run on a machine: its own architecture, what its processor does besides, what its kernel emulates."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

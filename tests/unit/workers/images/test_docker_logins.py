@@ -1,7 +1,5 @@
 """The operator's logins are read as `docker login` leaves them; a broken part costs nothing but itself."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -1,7 +1,5 @@
 """What newer engines change in their API."""
 
-from __future__ import annotations
-
 import pytest
 
 from workers.executors.docker.engine import API_TESTED, choose_api_version

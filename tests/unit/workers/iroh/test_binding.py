@@ -1,7 +1,5 @@
 """The replacement of the binding's slow method. No test here binds an endpoint."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 

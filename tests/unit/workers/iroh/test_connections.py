@@ -1,7 +1,5 @@
 """Requests and silence on a connection of the endpoint. The connection is a stand-in, so no test binds an endpoint."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field

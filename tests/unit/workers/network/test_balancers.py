@@ -1,7 +1,5 @@
 """The labels of load balancers."""
 
-from __future__ import annotations
-
 import pytest
 
 from deployments.lifecycle.allocation.rules.names import Balancer

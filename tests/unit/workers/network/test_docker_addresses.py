@@ -1,7 +1,5 @@
 """The addresses that the node chooses in a deployment's network."""
 
-from __future__ import annotations
-
 from ipaddress import IPv4Network
 
 from deployments.access.subnet.rules.wire import AddressShare

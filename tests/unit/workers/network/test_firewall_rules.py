@@ -1,7 +1,5 @@
 """The firewall reads a machine's listings, and stores the egress of deployments."""
 
-from __future__ import annotations
-
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 

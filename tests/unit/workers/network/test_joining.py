@@ -1,7 +1,5 @@
 """A node carries out the plan of a private network before a start, also if its engine loses an answer."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

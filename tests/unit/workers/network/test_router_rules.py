@@ -1,7 +1,5 @@
 """A plan becomes the settings of a router, and the router's status becomes links."""
 
-from __future__ import annotations
-
 import base64
 import random
 from dataclasses import replace

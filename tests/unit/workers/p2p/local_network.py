@@ -1,7 +1,5 @@
 """Two hosts that know nothing of each other but that they are on one network; a process of its own in a namespace."""
 
-from __future__ import annotations
-
 import sys
 
 from tests.support.node.p2p_hosts import run_hosts

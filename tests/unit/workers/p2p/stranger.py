@@ -1,7 +1,5 @@
 """A bare host of the library in a thread of the test: somebody who does what no site would."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any

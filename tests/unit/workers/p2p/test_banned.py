@@ -1,7 +1,5 @@
 """Who is banned: nothing of it is taken in, and it is neither dialled nor greeted."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import replace
 from pathlib import Path

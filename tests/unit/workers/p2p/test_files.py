@@ -1,7 +1,5 @@
 """A process that can open no more files for a moment goes on; one that may open few has fewer connections."""
 
-from __future__ import annotations
-
 import functools
 import resource
 import socket

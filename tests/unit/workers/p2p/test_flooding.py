@@ -1,7 +1,5 @@
 """Peers flood a host, one in every way at once and one with good envelopes; the others go on being answered."""
 
-from __future__ import annotations
-
 import functools
 import json
 import subprocess

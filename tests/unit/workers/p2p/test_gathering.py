@@ -1,7 +1,5 @@
 """A user's broadcast is published by the site, which gathers what other sites answer."""
 
-from __future__ import annotations
-
 import json
 import time
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """What strangers send in parts and never end takes its own room in memory, and none of that of known sites."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The site's one libp2p host: a row says which process holds it, and another takes it when that one has died."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from dataclasses import replace

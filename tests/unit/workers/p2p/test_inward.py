@@ -1,7 +1,5 @@
 """The site's side of the libp2p host: what comes in by it costs the site no more than what comes by HTTPS."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Scores and bans are there after the host has been started anew; a ban ends by time all the same."""
 
-from __future__ import annotations
-
 import json
 import time
 

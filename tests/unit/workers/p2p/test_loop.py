@@ -1,7 +1,5 @@
 """Real libp2p hosts over loopback: messages, answers, refusals, every step that can fail, gossip, redialling."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

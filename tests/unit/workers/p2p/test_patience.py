@@ -1,7 +1,5 @@
 """Time in which the host does not get to run does not count against those who answer it."""
 
-from __future__ import annotations
-
 import socket
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """What the libp2p host is to be, from the settings; and the small pure parts beside it."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """A private network: who has its key connects and gossips; another key or none is refused, with the step said."""
 
-from __future__ import annotations
-
 import pytest
 
 pytest.importorskip("libp2p")

@@ -1,7 +1,5 @@
 """Who asks everybody for an answer gets one of each site, within bounds, and nobody else does."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A /dnsaddr name lists addresses of many peers and transports: the right peer is reached by one that works."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """What no site would do ends neither the host nor what it can do for others."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """What streams cost beside what they carry: pings, and messages about protocols."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections import Counter

@@ -1,7 +1,5 @@
 """The site is told when what it shows of its peers has changed."""
 
-from __future__ import annotations
-
 import pytest
 
 pytest.importorskip("libp2p")

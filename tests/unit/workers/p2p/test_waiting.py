@@ -1,7 +1,5 @@
 """What waits to be taken in or done: by topic, revocations first; what many ask for, once."""
 
-from __future__ import annotations
-
 import threading
 import time
 

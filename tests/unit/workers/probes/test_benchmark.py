@@ -1,7 +1,5 @@
 """The built-in measurements on this machine, with tools that are absent or that fail, and a GPU stand-in."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 A contract test: the names that the stand-in adds are checked against the real `nvidia-ml-py`.
 """
 
-from __future__ import annotations
-
 import pynvml
 
 from node.machine.rules.gpus import Gpu

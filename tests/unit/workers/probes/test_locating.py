@@ -1,7 +1,5 @@
 """Where a machine is by its address: a real database, enough observers, and what the owner says before all."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What another site runs for this one: its log, its usage, restart and stop, asked for and answered by messages."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Rounds of copying over a real WebSocket. This process plays both sites, and a folder plays the job's container."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """Results on their way from another site: at every moment a reader gets all of them or is told to wait."""
 
-from __future__ import annotations
-
 import base64
 import errno
 import gc

@@ -1,7 +1,5 @@
 """A guest gets its last results after the end of the agreement, and the lender's disk is freed when it has them."""
 
-from __future__ import annotations
-
 import base64
 import shutil
 import time

@@ -5,8 +5,6 @@ in the engine, a wake-up) a new process takes over what a killed one left; once 
 belongs. `DMS_CRASH_LIVES=2000 DMS_CRASH_POINTS=0 DMS_CRASH_SEED=1` looks longer, at all moments, from another seed.
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 import os

@@ -1,7 +1,5 @@
 """How an allocation ends on its machine, and what its deployment says meanwhile."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """The thread that checks in time: what is asked, when, and what is written. The executor is a stand-in here."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Whatever bytes a service answers with, a check ends with a verdict. A socket pair stands in for the connection."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """The kernel's tables of sockets tell whether a port listens only on the loopback."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """With whose registry login a workload's image is pulled: the operator's is for people of this site."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

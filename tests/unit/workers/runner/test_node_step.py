@@ -1,7 +1,5 @@
 """The pure step of a node, for any assignments and any order in which its actions end."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections import Counter

@@ -1,7 +1,5 @@
 """The sampler over stand-in executors: percents from two readings, one that hangs costs the others nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """A task that is `alone` runs once at a time in all workers of a home."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A machine that is cut off ends what its site may have placed elsewhere by then, and nothing else."""
 
-from __future__ import annotations
-
 import threading
 from pathlib import Path
 from typing import Any

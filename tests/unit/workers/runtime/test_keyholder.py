@@ -1,7 +1,5 @@
 """Commands beside a running worker sign without scrypt, and what is sent to its socket blocks nobody."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import socket
@@ -161,5 +159,5 @@ def answer(where: str, said: bytes) -> bytes:
             link.sendall(said)
             link.shutdown(socket.SHUT_WR)
             return link.recv(100)
-        except (BrokenPipeError, ConnectionResetError):
+        except BrokenPipeError, ConnectionResetError:
             return b""

@@ -1,7 +1,5 @@
 """The thread that keeps the leases of jobs does only what the tasks are late with. The orchestrator is played."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Slow tasks take only their part of the pool. Here each message becomes a thread that applies its task."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """A worker that has the node's lock does the node's work, or ends so that another one can."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Work that waits for another machine leaves when its worker stops, counts no failure, and is due at once."""
 
-from __future__ import annotations
-
 import hashlib
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Work on files below one folder: what is seen, copied and changed, and that nothing leads out of the folder."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """Unused caches hold no space that anybody needs, and a cache in use stays."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Which variables lead a job to its cache, and who answers for the cache's size."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

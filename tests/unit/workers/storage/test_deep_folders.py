@@ -1,7 +1,5 @@
 """Folders that a workload has nested deeper than Python recurses, and than a path may be long."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

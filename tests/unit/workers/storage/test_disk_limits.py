@@ -1,7 +1,5 @@
 """An allocation near its disk limit: warned once for each step, and ended with the place that is full."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

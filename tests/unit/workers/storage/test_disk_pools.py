@@ -1,7 +1,5 @@
 """A job that uses free disk ends at the tightest of its limits, and never fills the machine."""
 
-from __future__ import annotations
-
 import shutil
 import threading
 from dataclasses import dataclass, field

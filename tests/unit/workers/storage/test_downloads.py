@@ -1,7 +1,5 @@
 """Downloads: once for all, continued after an interruption, checked, and only from where the node's owner allows it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

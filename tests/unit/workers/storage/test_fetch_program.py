@@ -1,7 +1,5 @@
 """`volumes fill` resumes from every source, and replaces only its own unedited files."""
 
-from __future__ import annotations
-
 import os
 import random
 import socket

@@ -1,7 +1,5 @@
 """The store of uploaded files: what is damaged is found, what nobody uses goes, and files come out as they went in."""
 
-from __future__ import annotations
-
 import io
 import os
 import stat

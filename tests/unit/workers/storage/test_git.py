@@ -1,7 +1,5 @@
 """The files of a Git repository become a bundle: from a real server on the loopback interface."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path

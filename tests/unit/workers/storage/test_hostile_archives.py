@@ -1,7 +1,5 @@
 """Whatever an archive says, unpacking it or passing it on harms nothing outside of the copy."""
 
-from __future__ import annotations
-
 import io
 import os
 import random

@@ -1,7 +1,5 @@
 """Where the keys of an allocation come to lie, by its container's own users."""
 
-from __future__ import annotations
-
 import io
 import tarfile
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """A container writes to folders of the machine as the person who deploys, where the account names a user."""
 
-from __future__ import annotations
-
 import pwd
 from pathlib import Path
 from types import SimpleNamespace

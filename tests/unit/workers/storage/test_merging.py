@@ -1,7 +1,5 @@
 """A volume gets the files of another version, and nothing that its service has written is lost."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import random

@@ -1,7 +1,5 @@
 """Uploads that run side by side, or for long, stay within disk limits and quotas together."""
 
-from __future__ import annotations
-
 import io
 import tarfile
 import uuid

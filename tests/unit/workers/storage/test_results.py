@@ -1,7 +1,5 @@
 """Results of allocations: archives keep everything but their names, and what is missing is said."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

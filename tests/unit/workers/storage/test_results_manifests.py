@@ -1,7 +1,5 @@
 """The REST resources for the manifest and the chunks of results, and the note that they were fetched."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Versions of results: what is read is what was written, also after the conversion of an earlier release's archive."""
 
-from __future__ import annotations
-
 import io
 import os
 import random

@@ -1,7 +1,5 @@
 """What a person has on a machine does not travel there, and what others have there changes nothing."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sqlite3

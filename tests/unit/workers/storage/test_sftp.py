@@ -1,7 +1,5 @@
 """The SFTP server answers any request once, and touches nothing outside its root."""
 
-from __future__ import annotations
-
 import io
 import os
 import struct

@@ -1,7 +1,5 @@
 """The site's storage: what is confirmed is there, an empty home reads it, and a move loses nothing."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

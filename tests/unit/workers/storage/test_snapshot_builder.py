@@ -1,7 +1,5 @@
 """A snapshot of a running job's results never has half a file, and loses no file that a save is about to replace."""
 
-from __future__ import annotations
-
 import json
 import os
 import time

@@ -1,7 +1,5 @@
 """Exclusions, checksums, dry runs and the report of links, between two real folders."""
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

@@ -1,7 +1,5 @@
 """Uploads of tar archives, as real programs write them, and damaged ones."""
 
-from __future__ import annotations
-
 import gzip
 import random
 import subprocess

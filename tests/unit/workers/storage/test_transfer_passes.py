@@ -1,7 +1,5 @@
 """Passes between two real programs make a folder equal to another, send little, and believe neither end."""
 
-from __future__ import annotations
-
 import json
 import mmap
 import os

@@ -1,7 +1,5 @@
 """Starts that begin together unpack a bundle once."""
 
-from __future__ import annotations
-
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Volumes stay in their owner's folder, whatever the source says and whatever lies there."""
 
-from __future__ import annotations
-
 import os
 import stat
 import tempfile

@@ -1,7 +1,5 @@
 """Channels between two processes of a site, over a real Redis."""
 
-from __future__ import annotations
-
 import gc
 import secrets
 from collections.abc import Iterator

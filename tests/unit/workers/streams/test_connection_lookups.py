@@ -1,7 +1,5 @@
 """Connections to one allocation that open together share the look-up of its address. The look-up is played."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

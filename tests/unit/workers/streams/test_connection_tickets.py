@@ -1,7 +1,5 @@
 """Connections to a silent site wait for each other, and leave the threads to other connections."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import uuid

@@ -1,7 +1,5 @@
 """Connections carried by messages: all bytes arrive in order, nobody sends beyond the window, and ends are told."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Logs in files: merged by time, cut by time and by lines, whatever the bytes and however often the file turned."""
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 from typing import Any

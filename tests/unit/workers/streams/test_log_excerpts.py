@@ -1,7 +1,5 @@
 """A page gets a bounded part of a log that consists of the states of progress bars."""
 
-from __future__ import annotations
-
 import random
 import re
 from collections.abc import Callable, Iterator

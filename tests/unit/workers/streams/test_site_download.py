@@ -1,7 +1,5 @@
 """Chunks and results over a real WebSocket. This process plays both sites: its behaviors answer its own requests."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """What a provider does as it tells an orchestrator of a job: the other site is played, the job's rows are real."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

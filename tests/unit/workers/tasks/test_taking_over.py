@@ -1,7 +1,5 @@
 """A worker that starts adopts the executions, whatever else fails."""
 
-from __future__ import annotations
-
 import pytest
 from django.db import OperationalError
 from django.utils import timezone

@@ -1,7 +1,5 @@
 """The SDK's client for Podman, whose socket differs from Docker's in statuses, archives and a few options."""
 
-from __future__ import annotations
-
 import copy
 import posixpath
 import tarfile

@@ -4,8 +4,6 @@ Three things end it: its terminal, at the latest after `backup_pause_s`; a shell
 terminal; and, if both were killed, the node's next look at the marks of pauses.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys
@@ -68,7 +66,7 @@ class BackupPause:
                 ExecLock(home, execution_id).hold_for_pause(engine, container),
             ):
                 _pause_with_retries(engine, container)
-        except (ExecutorError, OSError):
+        except ExecutorError, OSError:
             self._unpause()
             raise
         self._timer.start()
@@ -144,7 +142,7 @@ def _try_unpause(engine: Engine, container: str, mark: Path) -> bool:
                 paused = engine.client().containers(quiet=True, filters={"id": container, "status": "paused"})
                 if paused:
                     return False
-    except (ExecutorError, APIError):
+    except ExecutorError, APIError:
         return False
     os.utime(mark)
     mark.replace(mark.with_name(mark.name + OVER))

@@ -4,8 +4,6 @@ A pause also freezes a command that is half started. Docker then waits for that 
 needs, so the container stays frozen for ever. A health check each second makes that likely.
 """
 
-from __future__ import annotations
-
 import hashlib
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Runs hooks. The engine runs them on while no worker watches, and the next worker takes them up from the journal."""
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """The journal of one attempt's hooks: how far each has come, and their output, which is part of the attempt's log."""
 
-from __future__ import annotations
-
 import shutil
 import struct
 from collections.abc import Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Makes the request for the container of a `pre_start` hook from that of its allocation."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from docker.auth import resolve_repository_name

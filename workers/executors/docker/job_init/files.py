@@ -1,7 +1,5 @@
 """Keeps the files that a node mounts into its jobs: the runtime of the first process, and a marker for each job."""
 
-from __future__ import annotations
-
 import os
 import uuid
 from pathlib import Path

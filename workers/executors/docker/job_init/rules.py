@@ -1,7 +1,5 @@
 """Decides which containers get the first process of jobs, and adds it to their documents."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path, PurePosixPath
 from typing import Final

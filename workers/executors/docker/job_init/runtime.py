@@ -4,8 +4,6 @@ Python is the one program that every node has. The copy comes with its loader an
 the image.
 """
 
-from __future__ import annotations
-
 import encodings
 import logging
 import py_compile

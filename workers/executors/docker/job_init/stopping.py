@@ -48,7 +48,7 @@ class Target:
         self._is_paused = False
         self._child_outputs: set[str] = set()
 
-    def list_tree(self) -> "list[Target]":
+    def list_tree(self) -> list[Target]:
         """Return this target and all below it."""
         return [self, *(target for child in self.children for target in child.list_tree())]
 
@@ -168,7 +168,7 @@ def send_signal(pid: int, number: int) -> None:
     """Signal a process, unless it has ended or has changed to a user whom this one may not signal."""
     try:
         os.kill(pid, number)
-    except (ProcessLookupError, PermissionError):
+    except ProcessLookupError, PermissionError:
         return
 
 

@@ -1,7 +1,5 @@
 """Packs what an ended job has changed in its project folder, without reading the unchanged files."""
 
-from __future__ import annotations
-
 import errno
 import os
 import posixpath

@@ -1,7 +1,5 @@
 """Decides which jobs get a project folder, instead of a copy of their upload inside the container."""
 
-from __future__ import annotations
-
 import os
 import stat
 from contextlib import closing

@@ -9,8 +9,6 @@ the recorded inode and ctime is still the uploaded one, and nobody has to read i
 a site that is not root cannot give them their owner.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import os
@@ -228,7 +226,7 @@ class ProjectFolder:
                 continue
             try:
                 waiting += self._list_children(path, status) if stat.S_ISDIR(status.st_mode) else ()
-            except (FileNotFoundError, NotADirectoryError):  # a running job has just deleted it
+            except FileNotFoundError, NotADirectoryError:  # a running job has just deleted it
                 continue
             except PermissionError:
                 yield path, None
@@ -313,10 +311,10 @@ def _remove_tree(folder: Path) -> None:
         remove_paths_as_root(folder.parent, [folder.name])
 
 
-def _read_record(path: Path, kind: type[Record]) -> Record | None:
+def _read_record[Record](path: Path, kind: type[Record]) -> Record | None:
     try:
         return kind(**json.loads(path.read_bytes()))
-    except (OSError, ValueError, TypeError):
+    except OSError, ValueError, TypeError:
         return None
 
 

@@ -7,8 +7,6 @@ A copy counts as the disk of its job, and then as a part of the person's cache, 
 changes hands by a rename. It is compared with its stamps each time, so a crash at any point costs only time.
 """
 
-from __future__ import annotations
-
 import heapq
 import logging
 import os

@@ -1,7 +1,5 @@
 """Starts a job with Python packages. Its container runs the installer first, so the start lasts until that is ready."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable

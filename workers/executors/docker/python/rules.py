@@ -1,7 +1,5 @@
 """Puts the installer before a job's command, and puts its reports and failures into words."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict, replace
 from pathlib import Path

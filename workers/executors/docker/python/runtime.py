@@ -1,7 +1,5 @@
 """The folder that a Python job mounts: the site's own uv, and the installer with the modules that it imports."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from uv import find_uv_bin

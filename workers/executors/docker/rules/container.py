@@ -4,8 +4,6 @@ The scripts are copied into the created container, which also works with a remot
 replaces itself by the command, whose words it passes on unchanged.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import io

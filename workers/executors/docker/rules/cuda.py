@@ -1,7 +1,5 @@
 """Compares the CUDA of an image with the granted GPUs. PyTorch would fall back to the CPU without a word."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple

@@ -5,8 +5,6 @@ cannot read it differently. Images are named by their ids, after the pull rules 
 them, and the engine downloads nothing for a build: it reaches more of the machine's network than a container.
 """
 
-from __future__ import annotations
-
 import json
 import posixpath
 import re
@@ -318,7 +316,7 @@ def parse_json_words(rest: str) -> list[str] | None:
     """Return the words of a JSON list; None for anything else."""
     try:
         parsed = json.loads(rest)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return parsed if isinstance(parsed, list) and all(isinstance(word, str) for word in parsed) else None
 

@@ -3,8 +3,6 @@
 Every member may be missing, and many are null in place of empty: engines and their versions differ in that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import TypedDict, TypeVar, cast
 
@@ -272,11 +270,13 @@ class PathFacts(TypedDict, total=False):
     linkTarget: str
 
 
-def omit_fields(document: Document, fields: Collection[str]) -> Document:
+def omit_fields[Document: Mapping[str, object]](document: Document, fields: Collection[str]) -> Document:
     """Return a document without some members."""
     return cast("Document", {name: value for name, value in document.items() if name not in fields})
 
 
-def merge_fields(document: Document, fields: Mapping[str, object]) -> Document:
+def merge_fields[Document: Mapping[str, object]](
+    document: Document, fields: Mapping[str, object]
+) -> Document:
     """Return a document with members whose names only the running program knows."""
     return cast("Document", {**document, **fields})

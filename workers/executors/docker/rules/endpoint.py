@@ -1,7 +1,5 @@
 """The place of a container in its deployment's networks: its address, its names and its public ports."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 

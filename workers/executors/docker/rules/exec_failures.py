@@ -1,7 +1,5 @@
 """Explains why a program could not be executed. The kernel says "No such file" also for a file that is there."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 import shlex

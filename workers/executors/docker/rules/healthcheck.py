@@ -4,8 +4,6 @@ The node makes these checks itself, as it does those of ensembles: often until t
 start soon. The engine's own checks are therefore switched off.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from deployments.spec.ensemble.model import KEEP

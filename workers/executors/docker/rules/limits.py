@@ -4,8 +4,6 @@ The kernels of some storage appliances have no CPU quota, Raspberry Pi OS starts
 engine without root has only the controllers that its user was given. Containers run there without these limits.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass

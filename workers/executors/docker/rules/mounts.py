@@ -4,8 +4,6 @@ A folder inside a volume is never mounted by its path: a workload could replace 
 follow on the machine. It becomes a volume of the engine, which `starting.subpaths` checks and holds.
 """
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass
 from pathlib import Path

@@ -3,8 +3,6 @@
 `deployments.lifecycle.rights.rules` describes the default set and the tight one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

@@ -4,8 +4,6 @@ Docker and Podman relabel an entry of `Binds` that has the option `z`, and never
 `Z` would lock out the replicas and hooks that use the same volume.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

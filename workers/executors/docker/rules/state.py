@@ -1,7 +1,5 @@
 """Reads the state of an execution, and why it ended, from the engine's document of its container."""
 
-from __future__ import annotations
-
 import json
 import re
 import signal

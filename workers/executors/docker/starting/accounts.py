@@ -3,8 +3,6 @@
 Without one, HOME is `/`, which that user cannot write to, and programs that ask for the user's name fail.
 """
 
-from __future__ import annotations
-
 import io
 import tarfile
 from pathlib import PurePosixPath

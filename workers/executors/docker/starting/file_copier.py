@@ -4,8 +4,6 @@ The new container's own layer becomes what the old one's was. A commit would be 
 secrets of the environment, add a layer each time, and keep deleted files where no disk limit counts them.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 import tarfile

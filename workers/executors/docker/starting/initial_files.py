@@ -1,7 +1,5 @@
 """Puts the provision scripts and the files of the ensemble into a container that has not started yet."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Gives the container of a job its person's cache."""
 
-from __future__ import annotations
-
 import os
 import posixpath
 import tarfile

@@ -1,7 +1,5 @@
 """Puts a container that does not run into its networks. Older engines create a container in only one."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from docker import APIClient

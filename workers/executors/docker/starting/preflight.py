@@ -4,8 +4,6 @@ The engine checks the options when it creates that container. Its files show whe
 What a mount or a copied file may bring is left to the start.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Remembers the executions that were prepared and have not started, also for the next worker."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -5,8 +5,6 @@ that name says whose it is now and where the new attempt begins. Its GPUs, ports
 for others, `file_copier` brings its files into a new container.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Callable, Mapping, Sequence
@@ -95,7 +93,7 @@ class Resumptions:
         """Return the attempt that the container of this name serves; None if that is the one in its labels."""
         try:
             return ResumedAttempt(**json.loads((self._folder / name.lstrip("/")).read_text()))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
 
     def drop(self, name: str) -> None:

@@ -10,8 +10,6 @@ to all who come while that one lasts:
 4. The container starts, or its files are read. Then the holder ends.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
@@ -101,7 +99,7 @@ def _require_folder(subpath: Subpath, cause: Cause) -> None:
         resolved = (subpath.volume / subpath.path).resolve(strict=True)
     except PermissionError:
         return
-    except (OSError, RuntimeError):
+    except OSError, RuntimeError:
         raise _build_subpath_error(
             subpath, "does not exist; let a service on which this one depends make it", cause
         ) from None

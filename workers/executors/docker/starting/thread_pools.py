@@ -3,8 +3,6 @@
 They count the cores of the machine. Under a lower limit, their threads use up the job's time by waiting for each other.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 from typing import Final

@@ -4,8 +4,6 @@ The engine prepares a container with the container's own fraction of the process
 So most containers start with a whole core, and get their limit afterwards.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 

@@ -4,8 +4,6 @@ The node mounts a folder of its own wherever the engine would make an anonymous 
 container. Files travel through the engine, which may give them any owner even if the site may not.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from functools import cache

@@ -4,8 +4,6 @@ The plan may come from another site. Anything in it that contradicts the rest is
 write only settings that the kernel accepts.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from collections.abc import Iterable, Iterator, Mapping

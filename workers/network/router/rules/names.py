@@ -3,8 +3,6 @@
 dnsmasq gives all askers the same answer. So one of them runs for each set of segments, on a port of its own.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 The engine names interfaces as it likes, so the router puts the one in each bridge into a numbered group.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from ipaddress import IPv4Address, IPv4Network, collapse_addresses
 from typing import Final

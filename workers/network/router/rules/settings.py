@@ -1,7 +1,5 @@
 """Writes the files that `watch.sh` reads in the router, and reads the line in which it states its links."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import tarfile

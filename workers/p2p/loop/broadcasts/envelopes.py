@@ -1,7 +1,5 @@
 """Envelopes in the form in which `node.network.admission` reads them."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

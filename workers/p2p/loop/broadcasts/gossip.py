@@ -4,8 +4,6 @@ The library's queues for each subscription and each peer hold `p2p_queue_max` me
 they must stay short.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import logging

@@ -5,8 +5,6 @@ one peer can use up the processor. Here a peer that sends too fast is read more 
 banned peer is not read at all. Sending too fast costs the peer points, and other peers still get their answers.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from typing import Any, Protocol
@@ -145,7 +143,7 @@ class PacedPubsub(Pubsub):  # type: ignore[misc]  # the library's types are loos
             except MessageTooLarge:
                 watch.penalize(peer_id, "size")
                 return
-            except (DecodeError, ParseError):
+            except DecodeError, ParseError:
                 watch.penalize(peer_id, "format")
                 return
             for _ in range(max(1, len(rpc.publish))):

@@ -1,7 +1,5 @@
 """Replies to broadcasts: those gathered for the site's users, and those sent to other sites."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import random

@@ -1,7 +1,5 @@
 """The gossip router, which sends fewer notices than the library's."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from libp2p.pubsub.gossipsub import GossipSub

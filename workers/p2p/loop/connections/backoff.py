@@ -1,7 +1,5 @@
 """Growing pauses between tries. The clock is an argument."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from capabilities.rules.backoff import compute_backoff_s

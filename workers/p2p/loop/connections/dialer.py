@@ -4,8 +4,6 @@ After a failure the library refuses to dial a peer for a minute (its negative ca
 itself, it waits a quarter of a second even if the first one answers. So this module dials them one by one.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import logging

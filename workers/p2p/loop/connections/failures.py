@@ -1,7 +1,5 @@
 """Failures over libp2p: the step that failed, and whether a second try is safe."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import trio
@@ -56,7 +54,7 @@ async def can_open_tcp(addresses: Iterable[str]) -> bool:
             with trio.move_on_after(TCP_PROBE_S):
                 try:
                     await (await trio.open_tcp_stream(host, int(port))).aclose()
-                except (OSError, ValueError):
+                except OSError, ValueError:
                     continue
                 return True
     return False

@@ -3,8 +3,6 @@
 The library never dials a lost peer again by itself.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import logging

@@ -3,8 +3,6 @@
 A /dnsaddr name lists complete addresses, for any number of peers and transports.
 """
 
-from __future__ import annotations
-
 import contextlib
 from typing import Protocol
 

@@ -5,8 +5,6 @@ It waits for the peer's greeting before it names the protocol. The specification
 https://github.com/libp2p/specs/blob/master/connections/README.md#multistream-select
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from libp2p.protocol_muxer.exceptions import MultiselectCommunicatorError

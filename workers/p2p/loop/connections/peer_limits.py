@@ -6,8 +6,6 @@
 * When a peer sends more than its window allows, the library only logs it and stores the bytes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import logging
@@ -102,7 +100,7 @@ def _get_address_key(link: Any) -> str:
     """Return the public address for which a connection counts; empty for other addresses, which have no limit."""
     try:
         host = ip_address(link.get_remote_address()[0])
-    except (ValueError, TypeError, AttributeError):
+    except ValueError, TypeError, AttributeError:
         return ""
     host = getattr(host, "ipv4_mapped", None) or host
     return compute_rate_limit_key(str(host)) if host.is_global else ""

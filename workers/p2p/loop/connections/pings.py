@@ -5,8 +5,6 @@ The library pings a peer over the connection with the most streams. That may be 
 https://github.com/libp2p/specs/blob/master/ping/ping.md
 """
 
-from __future__ import annotations
-
 import random
 import time
 from typing import Any

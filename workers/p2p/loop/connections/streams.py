@@ -1,7 +1,5 @@
 """Writes frames whole and ends streams and connections, also in tasks that are being cancelled."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable
 from typing import Any

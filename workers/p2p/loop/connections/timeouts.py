@@ -4,8 +4,6 @@ On a busy machine answers may have arrived but wait to be read. A host that take
 connections and dials them again, which needs even more processor time.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from contextlib import contextmanager

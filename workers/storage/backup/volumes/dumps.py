@@ -1,7 +1,5 @@
 """Runs the backup commands of services. A sleeping deployment wakes for that, and goes back to sleep."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from typing import Final

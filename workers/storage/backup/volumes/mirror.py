@@ -3,8 +3,6 @@
 A mirror stays while the disk has room, so that only what has changed travels for the next backup.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

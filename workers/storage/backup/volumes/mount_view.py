@@ -4,8 +4,6 @@ restic opens files by their paths. A workload that swaps a folder for a link mea
 into its backup. So restic gets a view of its own, in which the kernel follows no link and opens no device.
 """
 
-from __future__ import annotations
-
 import functools
 import shutil
 import subprocess
@@ -36,5 +34,5 @@ def can_create_mount_view() -> bool:
         ]
         try:
             return subprocess.run(probe, capture_output=True, timeout=PROBE_S, check=False).returncode == 0
-        except (OSError, subprocess.TimeoutExpired):
+        except OSError, subprocess.TimeoutExpired:
             return False

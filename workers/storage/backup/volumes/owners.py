@@ -3,8 +3,6 @@
 Such a site saves the folder NOTED. It has the volume as FILES, and beside it the list OWNERS, a line of JSON a name.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import stat

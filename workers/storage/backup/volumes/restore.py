@@ -1,7 +1,5 @@
 """Reads the snapshots of volumes: lists a folder, fetches one to the host node, and puts one file back."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess
@@ -271,5 +269,5 @@ def _find_command_error(running: TimedCommand, volume: Volume) -> tuple[str, str
     try:
         error = json.loads(running.output.partition(b"\n")[0])["error"]
         return str(error["code"]), sanitize_remote_text(str(error["detail"]))
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         return "lost", f"the connection to {volume.node.name} was lost"

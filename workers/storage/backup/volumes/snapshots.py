@@ -1,7 +1,5 @@
 """Saves volumes: runs the commands of their services, pauses those that ask for it, and hands the files to restic."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Runs a command for a backup on any node, and gives it up when it takes too long."""
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

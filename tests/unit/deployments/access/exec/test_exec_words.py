@@ -1,7 +1,5 @@
 """What is written down of a command says all of it, on one line, and steers no terminal."""
 
-from __future__ import annotations
-
 import shlex
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """A node whose firewall is switched on. No test here has an executor, so none loads rules."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.models import Node

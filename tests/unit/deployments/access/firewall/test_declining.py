@@ -1,7 +1,5 @@
 """A node declines the work that it cannot guard."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The reach that a node gives to each deployment."""
 
-from __future__ import annotations
-
 import sys
 from ipaddress import IPv4Address, IPv4Network
 

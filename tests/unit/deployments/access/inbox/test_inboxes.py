@@ -1,7 +1,5 @@
 """Messages to an allocation: its handle leads to it, for whoever holds the right to its ensemble and nobody else."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

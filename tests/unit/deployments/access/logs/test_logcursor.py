@@ -1,7 +1,5 @@
 """Places in a log: whoever goes on from one, over whatever breaks, reads every byte once."""
 
-from __future__ import annotations
-
 import itertools
 from dataclasses import replace
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """A log in frames: text, notices and the end apart, wherever the stream is cut."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections import deque

@@ -1,7 +1,5 @@
 """What is shown of a log: times once a line, the lines that match with what is around them, bounded and said."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A page offers to open a port as soon as it speaks HTTP, however long its service needs for that."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The engine gives a deployment on several machines one network, and keeps it in step with the instances."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any

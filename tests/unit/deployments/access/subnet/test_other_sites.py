@@ -1,7 +1,5 @@
 """A plan travels with the wanted part, and the reports of routers with the state of the job."""
 
-from __future__ import annotations
-
 import json
 from datetime import timedelta
 from typing import Any

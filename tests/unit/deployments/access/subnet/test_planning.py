@@ -1,7 +1,5 @@
 """The rules for the next plan, with machines that come, go and lie."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from ipaddress import IPv4Address, IPv4Network
 from random import Random

@@ -1,7 +1,5 @@
 """This site on a machine whose clocks the test sets, and another site."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.models import Node

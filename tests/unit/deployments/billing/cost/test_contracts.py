@@ -1,7 +1,5 @@
 """Contracts: their terms, their states, and the copies that two sites send each other."""
 
-from __future__ import annotations
-
 import itertools
 from datetime import timedelta
 
@@ -316,7 +314,7 @@ def test_contract_with_any_changed_field_is_rejected(lab):
         try:
             paper = SignedContract.model_validate(changed)
             paper.verify()
-        except (Refusal, ValidationError):
+        except Refusal, ValidationError:
             return
         assert paper.wire() == document
 

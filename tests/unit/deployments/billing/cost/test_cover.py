@@ -1,7 +1,5 @@
 """A provider bids under a contract only while that covers the work."""
 
-from __future__ import annotations
-
 import pytest
 from django.utils import timezone
 

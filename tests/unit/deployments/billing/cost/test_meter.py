@@ -1,7 +1,5 @@
 """A provider charges each instance the price of its bid, from its start to its end."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

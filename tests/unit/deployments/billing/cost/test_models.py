@@ -1,7 +1,5 @@
 """Each payment model, with figures that are worked out by hand."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 
 import pytest

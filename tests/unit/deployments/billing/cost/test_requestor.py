@@ -1,7 +1,5 @@
 """The site that places work: its own meter, the contracts of its ensembles, and its budgets."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -4,8 +4,6 @@ This site is the provider of one deployment and the requestor of its twin. The s
 arrive as the report on the second, so both meters are the real ones.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import pytest

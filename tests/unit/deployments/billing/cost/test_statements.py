@@ -1,7 +1,5 @@
 """Statements: drawn up by the provider, checked by the requestor, signed by both, and kept for ever."""
 
-from __future__ import annotations
-
 import json
 from decimal import Decimal
 

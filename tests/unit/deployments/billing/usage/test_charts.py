@@ -1,7 +1,5 @@
 """The charts of usage, and amounts as people say them."""
 
-from __future__ import annotations
-
 import random
 from datetime import UTC, datetime, timedelta
 from zoneinfo import ZoneInfo

@@ -1,7 +1,5 @@
 """Usage by hour: counters of the samples, hours that are stored once, deleted deployments, and who sees what."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

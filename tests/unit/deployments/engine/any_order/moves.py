@@ -1,7 +1,5 @@
 """A network in which `db` really writes to its volume, and what a move promises about that."""
 
-from __future__ import annotations
-
 import itertools
 
 from bench.sim.sites.deployment import Deployment

@@ -1,7 +1,5 @@
 """An orchestrator and two providers in memory, with a record of all that their engines and nodes have done."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass

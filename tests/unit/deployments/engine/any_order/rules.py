@@ -1,7 +1,5 @@
 """The invariants of docs/development/engine.md. They judge by facts and what really runs, never by a plan's reasons."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """What standbys promise. That none runs beside its primary is rule 1."""
 
-from __future__ import annotations
-
 from bench.sim.sites.orchestrator import Orchestrated
 from bench.sim.sites.world import Flaw
 from deployments.engine.plan import ActivateStandby, RequestBids

@@ -1,7 +1,5 @@
 """What an update promises beyond the six rules. Each check judges one step of an orchestrator."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from deployments.engine.facts import DeploymentFacts

@@ -1,7 +1,5 @@
 """Samples as rows: kept in bulk, thinned, bounded; and the door to them, for whom it is and for strangers."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any

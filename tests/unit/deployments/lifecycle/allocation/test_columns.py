@@ -1,7 +1,5 @@
 """The typed values of an allocation's row, and what fills them for rows of earlier releases."""
 
-from __future__ import annotations
-
 from importlib import import_module
 
 import pytest

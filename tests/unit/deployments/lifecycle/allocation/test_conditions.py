@@ -1,7 +1,5 @@
 """`wait_for` orders starts, restarts, updates, one-offs and stops by the condition of each dependency."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

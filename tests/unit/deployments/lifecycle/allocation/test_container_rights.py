@@ -1,7 +1,5 @@
 """Which containers get Docker's default rights, who is told of the tight set, and how long each set lasts."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """GPUs that nobody uses: a notice after an hour, and the end that the node's owner wants, if there is one."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 import pytest

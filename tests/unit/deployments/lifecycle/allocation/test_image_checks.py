@@ -1,7 +1,5 @@
 """The health check of an image counts where the ensemble has none, and holds back only what waits for it."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

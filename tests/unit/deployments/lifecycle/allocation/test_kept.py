@@ -1,7 +1,5 @@
 """Which containers stay after their end, and how their files count as disk."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

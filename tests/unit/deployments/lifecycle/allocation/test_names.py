@@ -1,7 +1,5 @@
 """Which instance has which names, where a load balancer leads, and when an instance of an update is up."""
 
-from __future__ import annotations
-
 import random
 import socket
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Who is started again after a failure, how often, and what the rows say of it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Every cause of a failed start is classified as transient or permanent."""
 
-from __future__ import annotations
-
 import re
 from itertools import count
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A job with results has longer to stop than other allocations, unless it declares a timeout."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

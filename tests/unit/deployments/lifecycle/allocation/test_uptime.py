@@ -1,7 +1,5 @@
 """What is not up is not Running: services that end again and again, what follows, and who is told."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Work that has waited, through updates, moves, schedules and a restore. The test plays the worker."""
 
-from __future__ import annotations
-
 import shutil
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """A dependent job gets the current, complete results of its predecessor, or the reason. The test plays the worker."""
 
-from __future__ import annotations
-
 import pytest
 from django.utils import timezone
 

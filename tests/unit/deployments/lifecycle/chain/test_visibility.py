@@ -1,7 +1,5 @@
 """Each reader of a waiting job gets the name of its predecessor only if they may see that work."""
 
-from __future__ import annotations
-
 import pytest
 from django.test import Client
 

@@ -1,7 +1,5 @@
 """A project with a database, a web service that is built, and a worker."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Only the services whose files, build, secrets or image have changed are replaced."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import tarfile

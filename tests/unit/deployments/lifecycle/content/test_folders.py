@@ -1,7 +1,5 @@
 """One relative folder of a compose file is one folder, and its volume keeps its name whatever else is mounted."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """What an earlier version needs stays: its files, its image, and during an update its secrets."""
 
-from __future__ import annotations
-
 import pytest
 from django.db import transaction
 from django.utils import timezone

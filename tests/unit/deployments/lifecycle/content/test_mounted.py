@@ -1,7 +1,5 @@
 """A volume has the files of the latest instance that runs with it."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Draining a node: nothing new is taken, what runs may finish, services may be asked to end, and the end is told."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

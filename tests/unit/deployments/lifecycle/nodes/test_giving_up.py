@@ -1,7 +1,5 @@
 """Giving a machine up that does not come back: its work moves or fails, it offers nothing, and can still return."""
 
-from __future__ import annotations
-
 import pytest
 from django.utils import timezone
 

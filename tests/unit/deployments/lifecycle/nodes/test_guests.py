@@ -1,7 +1,5 @@
 """Guest hours: owners get their machine back, and what others run there is told, asked to stop, and placed again."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A ledger that disagrees with the allocations is mended, both ways; what is young or of another node is left alone."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

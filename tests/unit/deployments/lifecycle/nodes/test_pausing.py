@@ -1,7 +1,5 @@
 """Evicted work with kept containers waits for its machine, and continues in the same instances."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """A site whose own node takes work."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.models import Node, Onboarding

@@ -1,7 +1,5 @@
 """Each kind of notice, from its cause to real servers for mail and webhooks."""
 
-from __future__ import annotations
-
 import shutil
 from datetime import timedelta
 from pathlib import Path

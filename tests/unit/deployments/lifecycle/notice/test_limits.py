@@ -1,7 +1,5 @@
 """Notices about time limits, quotas and sharing."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """What the owner of a deployment is told, and what stays quiet."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Metrics files as programs, people and spreadsheets write them."""
 
-from __future__ import annotations
-
 import pytest
 
 from deployments.monitoring.curves.rules.summary import LINE_MAX_BYTES

@@ -1,7 +1,5 @@
 """Properties of every metrics file, however it is cut into blocks."""
 
-from __future__ import annotations
-
 import json
 import random
 from dataclasses import asdict

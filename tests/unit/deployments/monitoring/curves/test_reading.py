@@ -1,7 +1,5 @@
 """Which files are read for a job's curves, and how much of them."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The logs of real training programs, which `tests/support/trainer_logs/generate.py` has recorded."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The parser of progress bars, against recorded output and against tqdm's own formatter."""
 
-from __future__ import annotations
-
 import random
 from datetime import UTC, datetime
 

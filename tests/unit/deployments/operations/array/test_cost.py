@@ -1,7 +1,5 @@
 """The cost of one task does not grow with the tasks before it."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

@@ -1,7 +1,5 @@
 """Tasks on another site: its silence, its price, and the room that they leave there."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

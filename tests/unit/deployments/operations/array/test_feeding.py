@@ -1,7 +1,5 @@
 """The tasks of an array become deployments in their turn, and each index ends once."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from functools import partial
 from pathlib import Path

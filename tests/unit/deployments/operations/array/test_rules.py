@@ -1,7 +1,5 @@
 """Indices, lines and the verdict about a try."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from itertools import product
 

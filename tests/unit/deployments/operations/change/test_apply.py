@@ -1,7 +1,5 @@
 """The next version of a deployment, through its behaviors."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

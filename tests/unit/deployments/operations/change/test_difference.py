@@ -1,7 +1,5 @@
 """The difference between two ensembles, and how the command line prints it."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from typing import Any
 

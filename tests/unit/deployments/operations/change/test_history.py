@@ -1,7 +1,5 @@
 """The versions of a deployment: their list, going back, REST, and how many are kept."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any

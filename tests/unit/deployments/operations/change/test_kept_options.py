@@ -1,7 +1,5 @@
 """An option that a later request leaves out is no change, and a plan names the files that it discards."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

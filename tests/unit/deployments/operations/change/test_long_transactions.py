@@ -1,7 +1,5 @@
 """No request holds SQLite's write lock for long, also at the limits of its input. Heartbeats wait for that lock."""
 
-from __future__ import annotations
-
 import time
 import traceback
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """An NFS or CIFS volume of a compose file is refused, except where a local volume has taken its place already."""
 
-from __future__ import annotations
-
 import pytest
 
 from capabilities.rules.refusal import Refusal

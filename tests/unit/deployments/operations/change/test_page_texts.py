@@ -1,7 +1,5 @@
 """The form of the page "Change" writes into a text, and the review compares and merges texts."""
 
-from __future__ import annotations
-
 import json
 import random
 import shlex

@@ -1,7 +1,5 @@
 """The pages "Change", "Versions" and "Roll back", and the update on the page of a deployment."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """New work with a missing external volume or an unknown key is refused. Work that the site has stored goes on."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

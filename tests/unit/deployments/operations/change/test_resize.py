@@ -1,7 +1,5 @@
 """Resizing makes a version in which only the limits of a job differ."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

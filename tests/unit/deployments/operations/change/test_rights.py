@@ -1,7 +1,5 @@
 """A version runs as the deployment's owner, but its author reaches only what the deployment has."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A rollback says what it undoes, and can leave the copies and the completed tasks as they are."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.deployments.scene import Scene, make_service, make_shop_ensemble

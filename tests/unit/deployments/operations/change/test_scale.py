@@ -1,7 +1,5 @@
 """Scaling makes a version in which only the numbers of copies differ."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Copies that would write to one volume are refused, unless the file says that they get along."""
 
-from __future__ import annotations
-
 import pytest
 from django.utils import timezone
 

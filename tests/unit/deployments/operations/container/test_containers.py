@@ -1,7 +1,5 @@
 """Start, stop and list single containers through the door: owner, administrator, stranger, and what is foreign."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

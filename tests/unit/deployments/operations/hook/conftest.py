@@ -1,7 +1,5 @@
 """A deployment whose files come from a private repository on the loopback interface, and its hook."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A call of a hook makes the next version, once, with the newest commit and images."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The login for a private repository reaches its server, and nobody else."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

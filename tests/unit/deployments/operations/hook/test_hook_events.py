@@ -1,7 +1,5 @@
 """The events of GitHub, GitLab and other senders, and which of them count."""
 
-from __future__ import annotations
-
 import json
 import random
 from typing import Any

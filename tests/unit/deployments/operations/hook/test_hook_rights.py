@@ -1,7 +1,5 @@
 """A hook can do no more than its maker, and nothing shows its secret again."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """GitHub sends up to 25 MB, and the site reads that much only after it has checked the secret."""
 
-from __future__ import annotations
-
 import json
 
 import httpx

@@ -1,7 +1,5 @@
 """Moves on rows, with played workers. `tests/integration` has real sites copy real volumes."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """An unfinished job continues: which job the same `run` means, where it continues, and when a page asks first."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Copies follow the load of their service, without a version. Their containers are played."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

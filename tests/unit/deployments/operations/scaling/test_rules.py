@@ -1,7 +1,5 @@
 """The number of copies settles, and does not swing."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 from hypothesis import given, seed

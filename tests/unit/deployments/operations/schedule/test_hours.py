@@ -1,7 +1,5 @@
 """A service that runs in its hours."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """What a schedule or an array will use counts as in use, although nothing of it runs."""
 
-from __future__ import annotations
-
 import pytest
 from django.utils import timezone
 

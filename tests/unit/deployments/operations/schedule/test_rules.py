@@ -1,7 +1,5 @@
 """The times in an ensemble or a compose file, and the rows that due times get."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime, timedelta
 

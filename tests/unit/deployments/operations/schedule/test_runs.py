@@ -1,7 +1,5 @@
 """Every due time gets one run, whatever the clock does and wherever a worker is killed."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Setting a schedule, who may do what with it, and the rights, quota and price of its runs."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

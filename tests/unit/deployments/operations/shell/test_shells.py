@@ -1,7 +1,5 @@
 """The shell of a failed job: who may open it, what it runs, when it ends, and which results the job gets."""
 
-from __future__ import annotations
-
 from copy import copy
 from datetime import timedelta
 

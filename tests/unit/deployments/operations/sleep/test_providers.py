@@ -1,7 +1,5 @@
 """A provider hears when a deployment sleeps, and when that is over."""
 
-from __future__ import annotations
-
 import pytest
 from django.db import transaction
 from django.utils import timezone

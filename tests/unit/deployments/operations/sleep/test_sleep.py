@@ -1,7 +1,5 @@
 """An idle deployment sleeps, a use wakes it, and nothing takes it for ended. Its containers are played."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

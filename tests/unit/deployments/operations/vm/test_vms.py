@@ -1,7 +1,5 @@
 """Start, list and stop single virtual machines through the door, in the words of the original."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

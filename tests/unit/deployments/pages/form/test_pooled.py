@@ -1,7 +1,5 @@
 """The form offers the machines of other sites, and asks those sites seldom."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

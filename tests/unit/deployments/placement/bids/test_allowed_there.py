@@ -1,7 +1,5 @@
 """What a node's owner must allow is asked of each node that bids, not of the one where an ensemble is handed in."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Equal machines share what each of them could take alone."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

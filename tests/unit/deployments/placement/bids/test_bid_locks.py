@@ -1,7 +1,5 @@
 """A node whose owner wants it keeps what it bids while the bid holds, and for nobody longer."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The bids of a request are found by the number that the list gives and by the request's own id."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

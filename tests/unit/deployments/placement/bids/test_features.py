@@ -1,7 +1,5 @@
 """Work names the features that it needs, and a site declines those that it does not know."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The node's preferences take part in bidding: a deployment fails with their reasons, and a plan says the same."""
 
-from __future__ import annotations
-
 import pytest
 
 from deployments.engine.advance import deployment_advance

@@ -1,7 +1,5 @@
 """What a machine cannot do: it declines an image for another platform, and names limits that it cannot apply."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

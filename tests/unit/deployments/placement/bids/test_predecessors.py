@@ -1,7 +1,5 @@
 """Bids, plans, the queue, quotas and other sites count what a predecessor holds as room for its successor."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any

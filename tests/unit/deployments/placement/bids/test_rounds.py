@@ -1,7 +1,5 @@
 """A round of bids outlives whoever collects them, waits for nobody without need, and leaves nobody out for ever."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """In a large site only a few nodes answer a bid request, and work still finds the one node that can run it."""
 
-from __future__ import annotations
-
 import json
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Of many sites a round asks so many that enough bids come; what comes of somebody else does not count."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Secrets and files, and all work from a page, reach only the owners whom that person has accepted."""
 
-from __future__ import annotations
-
 from importlib import import_module
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """One graph of sites, nodes and ensemble nodes answers how far two of them are apart."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

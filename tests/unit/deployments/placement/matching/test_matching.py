@@ -1,7 +1,5 @@
 """Placement: every constraint is kept, the least cost is found, order does not matter, and each bid hears why."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections import Counter

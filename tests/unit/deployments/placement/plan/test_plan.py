@@ -1,7 +1,5 @@
 """A plan says what deploying does, names every number that fails, and changes nothing."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Fair turns: who has used less than its entitlement goes first, and everybody reads why."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

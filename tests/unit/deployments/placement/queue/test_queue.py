@@ -1,7 +1,5 @@
 """Waiting for room: in the order of arrival, with the reason shown, within limits, and never for the impossible."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from importlib import import_module
 from types import SimpleNamespace

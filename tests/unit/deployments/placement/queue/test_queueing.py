@@ -1,7 +1,5 @@
 """The queue's rule, on simulated machines: who goes ahead, and how long the first one waits at most."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 

@@ -1,7 +1,5 @@
 """Quotas: refused at the door and at the commit with every number, whatever waits; read and set through the door."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The results of guests count against the offer, and a clean-up takes only what an ended site has left."""
 
-from __future__ import annotations
-
 import pytest
 from django.utils import timezone
 

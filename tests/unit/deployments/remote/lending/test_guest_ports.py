@@ -1,7 +1,5 @@
 """The public ports of a guest are closed to the lender's network, unless the lender allows them."""
 
-from __future__ import annotations
-
 import pytest
 
 from capabilities.models import Identity

@@ -1,7 +1,5 @@
 """A pause of lending refuses the new work of other sites, and nothing else."""
 
-from __future__ import annotations
-
 from datetime import UTC, date, datetime, timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """When work keeps a machine awake. tests/e2e/test_sleep_lock.py takes the real lock."""
 
-from __future__ import annotations
-
 import pytest
 from django.utils import timezone
 

@@ -1,7 +1,5 @@
 """An owner takes the machine, or one of its cards, back from guests."""
 
-from __future__ import annotations
-
 import math
 import os
 from datetime import datetime, time, timedelta

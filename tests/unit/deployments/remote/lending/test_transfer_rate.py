@@ -1,7 +1,5 @@
 """The file transfers of all guests of a machine share the rate that its owner has set."""
 
-from __future__ import annotations
-
 import secrets
 
 import pytest

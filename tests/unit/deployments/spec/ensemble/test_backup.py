@@ -1,7 +1,5 @@
 """The member `backup` of an allocation, in an ensemble and in a compose file."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A command in one text is one program with its arguments. Shell operators are refused unless they are quoted."""
 
-from __future__ import annotations
-
 import random
 import shlex
 

@@ -1,7 +1,5 @@
 """`replicas` makes copies of an allocation, and everything that named it follows."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Every member of the format does something, or is on the one list of those that do nothing."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """GPUs in their short form, and the CUDA that an image declares."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

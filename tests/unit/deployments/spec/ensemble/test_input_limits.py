@@ -1,7 +1,5 @@
 """Every limit of the readers is in the manual, and the refusal of what is over it names its number."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """People's text stays text on every way into an ensemble, and nothing that they give is dropped without a word."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Small input costs little. The tests count calls, scanned characters and bytes, and never seconds."""
 
-from __future__ import annotations
-
 import cProfile
 import json
 import tracemalloc

@@ -1,7 +1,5 @@
 """Virtual machines in ensembles: where their files come from, and what they cannot have."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """An allocation may have the network of another one, such as a VPN: never another network by mistake."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`update` and `rollback` say how instances are replaced, in an ensemble and in a compose file."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Travelling files: names survive as bytes, nothing leads out of the folder, and what is too much is named."""
 
-from __future__ import annotations
-
 import posixpath
 from dataclasses import replace
 

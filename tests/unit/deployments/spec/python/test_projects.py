@@ -1,7 +1,5 @@
 """The dependency file and the Python of a project, a script's block, and Poetry's constraints."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

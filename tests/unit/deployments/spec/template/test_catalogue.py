@@ -1,7 +1,5 @@
 """People find and deploy the templates of a catalogue, and keep their passwords and addresses from day to day."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Callable, Iterator

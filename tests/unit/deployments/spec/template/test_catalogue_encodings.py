@@ -1,7 +1,5 @@
 """A catalogue's template is read as it was written, or left out with the cause."""
 
-from __future__ import annotations
-
 from deployments.spec.template.catalogue import load_catalogue_index, write_catalogue
 
 COMPOSE = "services:\n  web:\n    image: nginx\n    environment: [GREETING=café]\n"

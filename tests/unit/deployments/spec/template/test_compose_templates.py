@@ -1,7 +1,5 @@
 """A compose file becomes an ensemble with secrets and addresses, and that of a catalogue reaches nothing else."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

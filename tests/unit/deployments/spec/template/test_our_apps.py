@@ -1,7 +1,5 @@
 """What holds for each of our templates, and which of them the tests with real programs cover."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

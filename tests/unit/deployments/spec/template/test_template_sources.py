@@ -1,7 +1,5 @@
 """A site takes templates from a Git repository, and brings them up to date."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

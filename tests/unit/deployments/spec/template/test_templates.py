@@ -1,7 +1,5 @@
 """Templates: the ensemble and the form say the same, whatever people write into a field."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The secrets of a build, from the compose file to the node."""
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 from deployments.operations.change.rules.fields import diff_fields

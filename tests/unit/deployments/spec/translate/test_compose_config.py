@@ -1,7 +1,5 @@
 """Compose's own print of a project, merged and in its long form, gives the same ensemble as the project's files."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Each member of a compose file, at every depth, changes the ensemble or is listed."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

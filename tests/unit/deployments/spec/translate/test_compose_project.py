@@ -1,7 +1,5 @@
 """A project of compose files is read as compose reads it: variables, several files, `extends`, `include`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

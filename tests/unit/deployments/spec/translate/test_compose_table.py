@@ -1,7 +1,5 @@
 """docs/reference/compose-fields.md says what becomes of every field of a compose file, and the code does it."""
 
-from __future__ import annotations
-
 import json
 import re
 

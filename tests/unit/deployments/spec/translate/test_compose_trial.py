@@ -1,7 +1,5 @@
 """The copies of compose files that `bench.compose` deploys."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from bench.compose.trial import completed

@@ -1,7 +1,5 @@
 """The networks of a compose file become `in_networks`, and what differs is listed."""
 
-from __future__ import annotations
-
 import json
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any

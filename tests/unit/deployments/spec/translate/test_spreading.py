@@ -1,7 +1,5 @@
 """`x-dms` spreads a compose project over machines, and keeps together what has to be."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

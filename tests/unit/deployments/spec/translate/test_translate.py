@@ -1,7 +1,5 @@
 """Compose files to ensembles: what is carried, what is said to be lost, and that the result always validates."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

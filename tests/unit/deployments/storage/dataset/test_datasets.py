@@ -1,7 +1,5 @@
 """Datasets in placement, updates, moves, schedules and restores, and the copies of a machine."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """A volume becomes a version: what is stored, and what may happen to the volume meanwhile."""
 
-from __future__ import annotations
-
 import os
 from types import SimpleNamespace
 

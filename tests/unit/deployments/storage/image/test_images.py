@@ -1,7 +1,5 @@
 """The doors to images: who sees, pulls and deletes them, and what keeps one from being deleted."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

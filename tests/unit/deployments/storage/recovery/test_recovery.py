@@ -1,7 +1,5 @@
 """A service whose machine is lost comes back from its backups, or waits and says why. It never begins empty."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Callable
 from datetime import timedelta

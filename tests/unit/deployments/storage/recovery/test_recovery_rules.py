@@ -1,7 +1,5 @@
 """`failure_recovery: restore` in an ensemble and in a compose file, and the words and times of a recovery."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Age and limits never delete the only copy of results."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from datetime import timedelta

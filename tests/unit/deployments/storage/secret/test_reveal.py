@@ -1,7 +1,5 @@
 """Who can read a generated secret, and which values stay unreadable."""
 
-from __future__ import annotations
-
 import json
 import logging
 from dataclasses import dataclass

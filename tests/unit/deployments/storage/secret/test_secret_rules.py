@@ -1,7 +1,5 @@
 """Where an ensemble may name a secret, and how a log hides its value, whatever pieces the log comes in."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Secrets of people and teams: who may set, see and use them, and that nothing answers with a value."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

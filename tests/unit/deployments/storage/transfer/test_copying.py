@@ -1,7 +1,5 @@
 """Copies on one real disk, from the behavior to the volume: what refuses them, what waits, and what is left."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from itertools import product
 

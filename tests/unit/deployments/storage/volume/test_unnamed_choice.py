@@ -1,7 +1,5 @@
 """Which unnamed volume a deployment gets after an earlier one of the same name, and what its owner is told."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Each folder of a compose file is a volume of its own, and finds the data that it had."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

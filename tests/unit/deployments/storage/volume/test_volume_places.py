@@ -1,7 +1,5 @@
 """A service comes back to the node that has its volume, and never begins empty elsewhere."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """An engine that behaves as a real one does: its executions outlive the site, end by themselves, and can be lost."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime

@@ -1,7 +1,5 @@
 """One life of a site: what happens to it is drawn from a seed, and each step is cut short wherever it can be."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Where a process may be killed, the time it sees, and a database in memory that can go back in time."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

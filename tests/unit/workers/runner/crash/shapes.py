@@ -1,7 +1,5 @@
 """The ensembles of the crash test: one of each way in which something is started again."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

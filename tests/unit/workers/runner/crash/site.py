@@ -1,7 +1,5 @@
 """A site with its worker, broker, engine and clock in one thread: what happens to it, and what must hold of it."""
 
-from __future__ import annotations
-
 import copy
 import json
 import logging

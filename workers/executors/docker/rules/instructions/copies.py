@@ -1,7 +1,5 @@
 """Reads COPY and ADD: the sources, the destination, and the owner and the mode that the files get."""
 
-from __future__ import annotations
-
 import json
 import posixpath
 import re

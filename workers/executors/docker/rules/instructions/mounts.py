@@ -1,7 +1,5 @@
 """Reads the options of RUN: what the command mounts, and its network."""
 
-from __future__ import annotations
-
 import csv
 import posixpath
 import re

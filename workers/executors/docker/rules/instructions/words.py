@@ -3,8 +3,6 @@
 The rules resemble those of a shell. Nothing is split after a variable got its value, and no command runs.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final
