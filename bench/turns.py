@@ -3,9 +3,6 @@
 import statistics
 import sys
 from collections.abc import Callable, Mapping
-from typing import TypeVar
-
-Sample = TypeVar("Sample")
 
 
 def take_turns[Sample](rounds: int, ways: Mapping[str, Callable[[], Sample]]) -> list[list[Sample]]:

@@ -3,7 +3,7 @@
 import json
 from collections.abc import Iterable
 from functools import lru_cache
-from typing import NotRequired, TypedDict, TypeVar
+from typing import NotRequired, TypedDict
 
 from django.db.models import Exists, OuterRef, Q, QuerySet
 
@@ -57,7 +57,6 @@ NEVER_RAN = (
     & ~Exists(Allocation.objects.filter(deployment=OuterRef("pk"), attempt__gt=0))
 )
 DEMANDS_KEPT = 256
-Row = TypeVar("Row", Deployment, Allocation)
 
 
 def visible_to(identity: Identity) -> QuerySet[Deployment]:

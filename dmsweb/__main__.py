@@ -4,6 +4,8 @@ import os
 import sys
 from typing import NoReturn
 
+lazy from dmsweb.cli.main import main as run
+
 
 def main() -> NoReturn:
     """Run the command line, with UTF-8 for paths, files and output in every process, whatever the locale says."""
@@ -11,8 +13,6 @@ def main() -> NoReturn:
         os.environ["PYTHONUTF8"] = "1"
         if sys.getfilesystemencoding().lower() != "utf-8":
             os.execv(sys.executable, [sys.executable, "-P", "-m", "dmsweb", *sys.argv[1:]])  # noqa: S606
-    from dmsweb.cli.main import main as run
-
     run()
 
 

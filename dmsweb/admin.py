@@ -4,6 +4,9 @@ from django.contrib import admin
 from django.contrib.admin import apps
 from django.http import HttpRequest, HttpResponse
 from django.template.response import TemplateResponse
+lazy from allauth.account.decorators import secure_admin_login
+
+lazy from dmsweb.pages.admin.index import build_admin_index_context
 
 
 class AdminConfig(apps.AdminConfig):
@@ -20,13 +23,9 @@ class Site(admin.AdminSite):
 
     def index(self, request: HttpRequest, extra_context: dict[str, object] | None = None) -> TemplateResponse:
         """Show the machines with what they offer, what runs, and the way to everything else."""
-        from dmsweb.pages.admin.index import build_admin_index_context
-
         return super().index(request, build_admin_index_context(request) | (extra_context or {}))
 
     def login(self, request: HttpRequest, extra_context: dict[str, object] | None = None) -> HttpResponse:
         """Lead to the dashboard's login. The admin's own has neither second factors nor limits."""
-        from allauth.account.decorators import secure_admin_login
-
         response: HttpResponse = secure_admin_login(super().login)(request, extra_context)
         return response

@@ -20,6 +20,8 @@ from dmsweb.home import Home
 from dmsweb.launch import site_addresses
 from workers.runtime.queues import SITE_QUEUES
 from workers.runtime.schedule import BEAT_SCHEDULE
+lazy from dmsweb.setup.registration import register_beat_process
+lazy from dmsweb.setup.worker import prepare_worker
 
 os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
 # Celery would run Django's checks and ignore what they find. They load every page and form, and a worker serves none.
@@ -121,14 +123,10 @@ def load_site_addresses(**_: Any) -> None:
 @celeryd_init.connect
 def on_worker_init(options: dict[str, object], **_: Any) -> None:
     """Make this process a worker of the home's node, or end it with one line that says what is missing."""
-    from dmsweb.setup.worker import prepare_worker
-
     prepare_worker(app, options)
 
 
 @beat_init.connect
 def on_beat_init(**_: Any) -> None:
     """Make this process the beat of the home's site, or end it with one line that says what is missing."""
-    from dmsweb.setup.registration import register_beat_process
-
     register_beat_process()

@@ -8,7 +8,6 @@ import asyncio
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, contextmanager
-from typing import TypeVar
 
 from asgiref.sync import ThreadSensitiveContext
 from django.db import connection, connections
@@ -16,7 +15,6 @@ from django.db import connection, connections
 from capabilities.config.numbers import NUMBERS
 from dmsweb.api.limits import Application, Receive, Scope, Send, read_asgi_body, replay_body
 
-Result = TypeVar("Result")
 # PostgreSQL accepts only a hundred connections, and each idle thread has one.
 IDLE_MAX = min(8, max(2, 16 // NUMBERS.web_processes))
 MAX_CONCURRENT = max(4, NUMBERS.database_requests_at_once // NUMBERS.web_processes)

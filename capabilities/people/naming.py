@@ -7,15 +7,13 @@ then means nobody else's. Deleting needs the owner's name or an id. Things witho
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from django.db.models import Model, Q, QuerySet
 
 from capabilities.models import Identity, Team
 from capabilities.rules.refusal import Refusal
 
-Row = TypeVar("Row", bound=Model)
-Match = TypeVar("Match")
 # Stands for the owner of a row that has none.
 NOBODY: Final = "nobody"
 TEAM_PREFIX: Final = "team:"

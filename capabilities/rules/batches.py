@@ -2,9 +2,6 @@
 
 from collections.abc import Iterable, Iterator
 from itertools import islice
-from typing import TypeVar
-
-Item = TypeVar("Item")
 
 
 def split_into_batches[Item](items: Iterable[Item], size: int) -> Iterator[list[Item]]:

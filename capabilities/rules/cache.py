@@ -2,10 +2,6 @@
 
 from collections import OrderedDict
 from threading import Lock
-from typing import TypeVar
-
-Key = TypeVar("Key")
-Value = TypeVar("Value")
 
 
 class LruCache[Key, Value]:

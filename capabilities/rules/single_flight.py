@@ -2,9 +2,6 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable
-from typing import TypeVar
-
-Result = TypeVar("Result")
 
 
 class SingleFlight[Result]:

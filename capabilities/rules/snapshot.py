@@ -4,11 +4,9 @@ from collections.abc import Callable, Hashable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import wraps
-from typing import Final, TypeVar, TypeVarTuple, cast
+from typing import Final, TypeVarTuple, cast
 
 Arguments = TypeVarTuple("Arguments")
-Answer = TypeVar("Answer")
-Subject = TypeVar("Subject", bound=Hashable)
 _answers: Final[ContextVar[dict[Hashable, object] | None]] = ContextVar("snapshot", default=None)
 
 

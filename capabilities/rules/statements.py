@@ -28,7 +28,7 @@ from typing import (
     get_type_hints,
 )
 
-type JsonValue = "str | int | float | bool | list[JsonValue] | dict[str, JsonValue] | None"
+type JsonValue = str | int | float | bool | list[JsonValue] | dict[str, JsonValue] | None
 ValueT = TypeVar("ValueT")
 StatementT = TypeVar("StatementT", bound="Statement")
 

@@ -4,7 +4,7 @@ The bid request is that of the original. Its commit names one allocation at a ti
 which is committed completely or not at all.
 """
 
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 from pydantic import AwareDatetime, Field, ValidationError, field_validator
 
@@ -39,7 +39,6 @@ _SpanKey = Annotated[str, Field(max_length=300, pattern=TEXT)]
 _SpanNumber = Annotated[int, Field(ge=0, lt=2**31)]
 MeteredSpan = tuple[_SpanKey, _SpanNumber, _Second, _Second | None]
 ReportedSpanEnd = tuple[_SpanKey, _SpanNumber, Annotated[str, Field(max_length=40)]]
-ResponseT = TypeVar("ResponseT", bound=Message)
 
 
 def parse_site_response[ResponseT: Message](kind: type[ResponseT], response: object) -> ResponseT:

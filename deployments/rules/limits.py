@@ -5,14 +5,12 @@ The disk limit `free` is at most the offer, too; `deployments.rules.free_disk` n
 """
 
 from collections.abc import Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from capabilities.config.numbers import NUMBERS
 from deployments.spec.ensemble.model import FREE, LIMIT, OFFER
 from node.machine.rules.quantities import format_byte_size, parse_centicores
 from node.machine.rules.resources import Resources
-
-Workload = TypeVar("Workload")
 
 
 def compute_resource_limits(

@@ -2,12 +2,10 @@
 
 import logging
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 from django.db import OperationalError
 
 logger = logging.getLogger(__name__)
-Item = TypeVar("Item")
 
 
 def run_batch_isolating_failures[Item](

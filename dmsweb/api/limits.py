@@ -3,7 +3,7 @@
 import asyncio
 import json
 from collections.abc import Awaitable, Callable, MutableMapping
-from typing import Any, TypeVar
+from typing import Any
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
@@ -13,7 +13,6 @@ Receive = Callable[[], Awaitable[MutableMapping[str, Any]]]
 Send = Callable[[MutableMapping[str, Any]], Awaitable[None]]
 # Django, uvicorn and Channels each have their own types for an ASGI application.
 Application = Callable[[Any, Any, Any], Awaitable[None]]
-Read = TypeVar("Read")
 
 
 class BodyRefusedError(Exception):

@@ -34,7 +34,7 @@ class ExclusionRule:
         steps = name.split("/")
         for pattern in self.patterns:
             wanted = pattern.split("/")
-            if len(steps) >= len(wanted) and all(map(fnmatchcase, steps, wanted)):
+            if len(steps) >= len(wanted) and all(map(fnmatchcase, steps, wanted, strict=False)):
                 return pattern
         return ""
 

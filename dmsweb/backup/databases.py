@@ -15,6 +15,7 @@ from django.conf import settings
 from django.db import Error, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.signals import connection_created
+lazy from psycopg.conninfo import make_conninfo
 
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import get_release_version
@@ -243,8 +244,6 @@ def _execute_atomically(statements: Sequence[str]) -> None:
 
 def _run_tool_on_database(name: str, *arguments: str | Path) -> None:
     """Run a program of PostgreSQL on the site's database, with all options of DATABASE_URL."""
-    from psycopg.conninfo import make_conninfo  # noqa: PLC0415 - a site with SQLite never loads the driver
-
     database = connections["default"].settings_dict
     # As in Django, a part of the URL counts before an option of the same name.
     parts = {name.lower(): database[name] for name in ("HOST", "PORT", "USER", "PASSWORD") if database[name]}

@@ -14,6 +14,9 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+lazy import django
+lazy from django.db import DatabaseError, connections
+
 from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules import wallet_accounts
 from capabilities.rules.product import DMS
@@ -24,6 +27,10 @@ from dmsweb.backup.contents import LOGS
 from dmsweb.backup.sources import BackupSource
 from dmsweb.home import Home
 from dmsweb.launch import control
+lazy from dmsweb.backup import access, databases, rows
+lazy from dmsweb.database.schema import migrate_if_needed
+lazy from node.actors import nonces
+lazy from node.hosts.services import forget_all_hosts
 
 # These belong to the rows of one site, and make way even if the backup has nothing in their place.
 SITE_PATHS = ("secrets", "key", "cap", "db", "work/deployments", wallet_accounts.ALIASES_FILE)
@@ -112,16 +119,7 @@ def _prepare(
     """
     os.environ["DMS_HOME"] = str(staged)
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
-    import django
-
     django.setup()
-    from django.db import DatabaseError, connections
-
-    from dmsweb.backup import access, databases, rows
-    from dmsweb.database.schema import migrate_if_needed
-    from node.actors import nonces
-    from node.hosts.services import forget_all_hosts
-
     databases.require_compatible_backup(manifest)
     if databases.is_database_in_use() and not force:
         raise Refusal(

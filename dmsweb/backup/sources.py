@@ -14,6 +14,7 @@ from dmsweb.home import Home
 from node.backup.rules.location import RepositoryLocation
 from node.backup.rules.snapshots import ListedSnapshot, select_site_snapshot
 from workers.storage.backup.restic import Restic
+lazy from dmsweb.backup import recovery
 
 
 class BackupSource(Protocol):
@@ -70,8 +71,6 @@ class RepositoryBackupSource:
 
     def complete(self, home: Home, manifest: BackupManifest, progress: Callable[[str], None]) -> None:
         """Restore the volumes of the host node, and let its workloads start again."""
-        from dmsweb.backup import recovery
-
         restic, stored_snapshots, chosen = self._opened
         recovery.adopt_backup_repository(restic, stored_snapshots, chosen)
         recovery.mark_host_workloads_ended()

@@ -17,12 +17,12 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import EXIT_DONE, EXIT_FAILED, EXIT_TIMED_OUT, EXIT_USAGE
 from dmsweb.cli.common.session import Session, add_output_option, apply_global_options, common_options
 from dmsweb.cli.help.groups import LazyGroup
+lazy from capabilities.rules.version import get_release_version
+lazy from dmsweb.cli.familiar.hints import ALTERNATIVE_HINTS
 
 
 def _print_version(ctx: click.Context, option: click.Parameter, wanted: bool) -> None:
     if wanted:
-        from capabilities.rules.version import get_release_version
-
         click.echo(get_release_version())
         ctx.exit()
 
@@ -90,8 +90,6 @@ def _report_usage_error(session: Session, arguments: Sequence[str], error: click
     hint = f"see `{error.ctx.command_path} --help`" if error.ctx else "see `dms --help`"
     detail = error.format_message()
     if isinstance(error, click.NoSuchOption) and error.ctx:
-        from dmsweb.cli.familiar.hints import ALTERNATIVE_HINTS
-
         typed = f"{error.ctx.command_path} {error.option_name}".removeprefix("dms ")
         detail = (
             f"no option {error.option_name}; {ALTERNATIVE_HINTS[typed]}"

@@ -8,6 +8,7 @@ from deployments.operations.array.rules.progress import format_task_counts
 from dmsweb.client import answers
 from dmsweb.client.retry import retry_while_unreachable
 from dmsweb.client.session import SiteSession
+lazy from deployments.operations.array.rules.tasks import ArrayTaskSet
 
 INFO: Final = "/dms/node/deployment/info/array"
 PAGE: Final = 1_000
@@ -48,8 +49,6 @@ def build_array_fields(
     retry_pause_s: float | None = None,
 ) -> dict[str, object]:
     """Return the fields of the request for an array. Raises Refusal for wrong tasks, before anything is uploaded."""
-    from deployments.operations.array.rules.tasks import ArrayTaskSet  # it loads the model of ensembles
-
     ArrayTaskSet.parse(indices or "", lines, grid)
     fields = {
         "Indices": indices,

@@ -11,6 +11,7 @@ from urllib.parse import unquote, urlencode
 
 from urllib3 import PoolManager, ProxyManager, exceptions
 from urllib3.util import make_headers
+lazy import certifi
 
 from capabilities.rules.certificate_pins import PIN_MARK, PinMismatchError, PinnedContext
 from capabilities.rules.product import DMS
@@ -70,8 +71,6 @@ def locate_authorities() -> tuple[str | None, str | None]:
         return file, None
     if folder := os.environ.get("SSL_CERT_DIR"):
         return None, folder
-    import certifi  # the home's own site needs no time for this
-
     return certifi.where(), None
 
 

@@ -14,6 +14,7 @@ from dmsweb.client.errors import InvalidArgument
 from dmsweb.client.session import SiteSession
 from dmsweb.client.single_task import SingleTask
 from node.machine.rules.executors import get_abilities
+lazy from dmsweb.client.env_files import EnvFileError, read_env_file
 
 _VARIABLE_NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,79}")
 
@@ -40,8 +41,6 @@ def read_secret_values(names: Iterable[str], project: Path | str | None) -> dict
 
 
 def _read_dotenv_value(path: Path, name: str) -> str:
-    from dmsweb.client.env_files import EnvFileError, read_env_file  # most runs have no secret
-
     if not path.is_file():  # a folder of this name is a virtual environment
         return ""
     try:

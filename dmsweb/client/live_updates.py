@@ -6,10 +6,15 @@ import time
 from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING
 
+lazy from websockets.exceptions import ConnectionClosed, WebSocketException
+lazy from websockets.sync.client import connect
+
 from capabilities.rules.backoff import compute_backoff_s
 from capabilities.rules.refusal import Refusal
 from deployments.rules.events import RECHECK_S
 from dmsweb.client.session import SiteSession
+lazy from capabilities.rules.threaded_websockets import ThreadSafeConnection
+lazy from dmsweb.client.sockets import build_websocket_arguments
 
 if TYPE_CHECKING:
     from websockets.sync.client import ClientConnection
@@ -60,8 +65,6 @@ class LiveSubscription:
 
     def _check_connection(self, socket: ClientConnection) -> None:
         """Close a quiet socket if the previous ping is unanswered. A dead connection gives no other sign."""
-        from websockets.exceptions import ConnectionClosed
-
         if self._pong is None or self._pong.is_set():
             with suppress(ConnectionClosed):
                 self._pong = socket.ping()
@@ -71,13 +74,6 @@ class LiveSubscription:
     def _connect_if_due(self) -> None:
         if time.monotonic() < self._connect_at:
             return
-        # Imported here, so that it loads while the site works, and not before the command's first request.
-        from websockets.exceptions import WebSocketException
-        from websockets.sync.client import connect
-
-        from capabilities.rules.threaded_websockets import ThreadSafeConnection
-        from dmsweb.client.sockets import build_websocket_arguments
-
         with suppress(OSError, WebSocketException, Refusal, ValueError):
             url, options = build_websocket_arguments(self._session.client, "/ws/live/")
             options |= {"open_timeout": HANDSHAKE_TIMEOUT_S, "max_queue": 1024}
@@ -101,8 +97,6 @@ class LiveSubscription:
 
     def _receive_updates(self, socket: ClientConnection, timeout_s: float) -> bool:
         """Take all updates that have arrived, or wait for one. A lost connection counts as one."""
-        from websockets.exceptions import ConnectionClosed
-
         has_update = False
         try:
             socket.recv(timeout_s)

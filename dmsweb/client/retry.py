@@ -4,7 +4,6 @@ import time
 from collections.abc import Callable, Collection
 from functools import partial
 from http import HTTPStatus
-from typing import TypeVar
 
 from capabilities.rules.backoff import compute_backoff_s
 from capabilities.rules.refusal import Refusal
@@ -18,7 +17,6 @@ RETRY_TIMEOUT_S = 60.0
 # A lost response says little about the site, so the first repeats follow quickly.
 QUICK_PAUSES_S = (0.0, *(compute_backoff_s(retries, first_s=0.05) for retries in range(4)))
 GATEWAY_STATUSES = (502, 503, 504)
-Result = TypeVar("Result")
 
 
 def is_response_lost(refusal: Refusal) -> bool:

@@ -6,6 +6,7 @@ from pathlib import Path
 
 from capabilities.rules.atomic_files import PRIVATE, write_atomically
 from dmsweb.home import Home
+lazy from capabilities.rules.certificate_pins import split_pinned_link
 
 FILE = "login.json"
 
@@ -34,8 +35,6 @@ class SavedLogin:
 
     def matches_link(self, link: str) -> bool:
         """Return whether the token may go to `link`. A link with another fingerprint may lead to another server."""
-        from capabilities.rules.certificate_pins import split_pinned_link  # loads ssl
-
         address, pin = split_pinned_link(link)
         return address == self.url and pin in ("", self.pin)
 

@@ -9,14 +9,13 @@ from dmsweb.client import answers
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 from dmsweb.client.session import SiteSession
 from node.capability.rules.money import ABOVE_LIMIT
+lazy from deployments.spec.ensemble.parse import parse_ensemble
 
 PRICE: Final = "/dms/node/deployment/price"
 
 
 def require_valid_ensemble(text: str) -> None:
     """Raise Refusal for an invalid ensemble. A site says that sooner than this process can load the parser."""
-    from deployments.spec.ensemble.parse import parse_ensemble
-
     parse_ensemble(text).require_ensemble()
 
 

@@ -27,6 +27,7 @@ from dmsweb.client.single_task import (
     upload_task_folder,
 )
 from dmsweb.client.submission import DeploymentOptions, Submitter, require_valid_ensemble
+lazy from deployments.operations.array.rules.grid import ParameterGrid
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,7 +167,5 @@ def prepare_task(
 
 def _expand_grid_words(words: Sequence[str], array_fields: Mapping[str, object]) -> list[str]:
     """Return the words that the tasks of an array get, so that the paths which a grid names travel, too."""
-    from deployments.operations.array.rules.grid import ParameterGrid  # a single job starts without it
-
     axes = array_fields.get("Grid")
     return ParameterGrid.parse(axes if isinstance(axes, list) else ()).expand_words(words)

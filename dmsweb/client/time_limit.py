@@ -7,14 +7,12 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import TypeVar
 
 from dmsweb.client.connections import build_timeout_refusal
 
 # A request that begins at or after the deadline still gets this long, so that a wait can report the latest state.
 REQUEST_MIN_S = 3.0
 NO_LIMITS = (math.inf, math.inf)
-Result = TypeVar("Result")
 
 _limits: ContextVar[tuple[float, float]] = ContextVar("request_limits", default=NO_LIMITS)
 

@@ -4,7 +4,7 @@ import math
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
-from typing import TYPE_CHECKING, TypeVar, cast
+from typing import TYPE_CHECKING, cast
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
@@ -24,7 +24,6 @@ if TYPE_CHECKING:
         unwell: list[answers.Allocation]
 
 
-State = TypeVar("State")
 POLL_S, POLL_MAX_S = 0.1, 0.5
 # A request of a wait that takes longer has probably gone into a dead connection, as after a suspend.
 REQUEST_MAX_S = 20.0

@@ -63,8 +63,9 @@ def read_imports(module: str) -> Imports:
     if source is None or not parent:
         return Imports(frozenset(), frozenset())
     tree = ast.parse(source.read_bytes())
+    eager = (node for node in tree.body if not getattr(node, "is_lazy", False))
     return Imports(
-        at_load=frozenset({parent, *_iter_imported_names(tree.body)}),
+        at_load=frozenset({parent, *_iter_imported_names(eager)}),
         anywhere=frozenset({parent, *_iter_imported_names(ast.walk(tree))}),
     )
 

@@ -107,7 +107,9 @@ def parse_libpq_servers(hosts: str, ports: str) -> tuple[DatabaseServer, ...]:
         raise ValueError(
             f"DATABASE_URL names {len(numbers)} ports for {len(names)} hosts; give one, or one for each"
         )
-    return tuple(map(DatabaseServer, names, numbers * len(names) if len(numbers) == 1 else numbers))
+    return tuple(
+        map(DatabaseServer, names, numbers * len(names) if len(numbers) == 1 else numbers, strict=False)
+    )
 
 
 def _parse_url_servers(text: str, other_hosts: str, other_ports: str) -> tuple[DatabaseServer, ...]:

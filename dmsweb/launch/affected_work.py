@@ -9,9 +9,14 @@ import sys
 from subprocess import CompletedProcess
 from typing import Final
 
+lazy import django
+
 from dmsweb.home import Home
 from dmsweb.launch import site_addresses
 from dmsweb.launch.hosts import membership
+lazy from deployments.needs.removal_warnings import preview_leaving, preview_site_end
+lazy from dmsweb.setup.worker_node import find_own_node
+lazy from node.hosts.models import Host
 
 ARGUMENTS: Final = ("-P", "-m", "dmsweb.launch.affected_work")
 PURGE: Final = "--purge"
@@ -33,13 +38,7 @@ def main() -> None:
     if joined := site_addresses.load_addresses(home):
         os.environ.update(joined.to_environment())
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
-    import django
-
     django.setup()
-    from deployments.needs.removal_warnings import preview_leaving, preview_site_end
-    from dmsweb.setup.worker_node import find_own_node
-    from node.hosts.models import Host
-
     node = find_own_node()
     leaves = Host.objects.exclude(node=node).exists() if membership.is_host(home) else joined is not None
     if leaves:

@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+lazy import select
 
 from capabilities.rules.product import MANAGE
 from capabilities.rules.refusal import Refusal
@@ -46,8 +47,6 @@ class StartingSupervisor:
         `quiet_s` without a report is also a fault. A start that makes progress reports it, and may take as long as it
         needs.
         """
-        import select
-
         started_at = time.monotonic()
         buffer = b""
         while True:

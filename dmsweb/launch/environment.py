@@ -22,6 +22,7 @@ from pathlib import Path
 from capabilities.rules.product import INSTALLED
 from dmsweb.home import Home
 from dmsweb.launch import installer
+lazy from dmsweb.launch.processes.forking import die_with_parent
 
 OLDEST_PYTHON = (3, 15)
 LOCK = ".dms-lock"
@@ -101,10 +102,6 @@ def make_die_with_parent_hook() -> Callable[[], None] | None:
     """Return the `preexec_fn` of a process that must not outlive this one: its files would be in the next one's way."""
     if sys.platform != "linux":
         return None
-    from dmsweb.launch.processes.forking import (
-        die_with_parent,  # imported here because most commands install nothing
-    )
-
     parent = os.getpid()
     return lambda: die_with_parent(parent)
 

@@ -7,17 +7,16 @@ import json
 import os
 import sys
 
+lazy import django
+
 from capabilities.rules.refusal import Refusal
+lazy from dmsweb.setup.worker_node import leave_site
 
 
 def main() -> int:
     """Leave the site and print the result."""
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
-    import django
-
     django.setup()
-    from dmsweb.setup.worker_node import leave_site
-
     try:
         document = {"node": leave_site()}
     except Refusal as refusal:

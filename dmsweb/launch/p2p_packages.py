@@ -26,6 +26,7 @@ from dmsweb.launch.environment import (
     print_setup_progress,
 )
 from node.peers.rules.hosting import WITHOUT_LIBP2P_TEXT
+lazy from capabilities.config.numbers import NUMBERS
 
 LOCK = "requirements/p2p.txt"
 HINT = "install gcc, libgmp-dev and Python's headers (apt-get install gcc libgmp-dev python3-dev)"
@@ -69,7 +70,7 @@ def _install_coincurve(folder: Path, checkout: Path) -> None:
     """Install the version of coincurve that libp2p pins, from its wheel for Python 3.13.
 
     It has no wheel for a later Python, and its sources do not build there. Its extension uses only the stable ABI,
-    so it runs on every later version once its name says so. Its own copy of cffi does not, so it gets the installed one.
+    so it runs on every later version once its name says so. The installed cffi replaces its own copy, which does not.
     """
     packages = next(folder.glob("lib/python*/site-packages"))
     options = ("--target", str(packages), "--python-version", "3.13", "--only-binary", ":all:", "--upgrade")
@@ -170,8 +171,6 @@ def _list_missing_build_tools() -> list[str]:
 
 def _has_failed_recently(failed: Path) -> bool:
     """Say whether the last attempt was recent. A failure because of the registry or the disk may go away later."""
-    from capabilities.config.numbers import NUMBERS  # imported here because most commands do not need it
-
     try:
         return time.time() - failed.stat().st_mtime < NUMBERS.packages_retry_s
     except OSError:

@@ -16,9 +16,18 @@ import traceback
 from collections.abc import Callable
 from typing import IO, Any
 
+lazy from django.db import connection
+
 from capabilities.rules.refusal import Refusal
 from dmsweb.launch.preparation import PreparationResult
 from dmsweb.launch.processes.forking import serve_fork_requests
+lazy from capabilities.key import custody
+lazy from dmsweb.accounts.password.hasher import hash_in_this_process
+lazy from dmsweb.setup import hosts
+lazy from dmsweb.setup.prepare import prepare
+lazy from dmsweb.setup.worker_node import join_site
+lazy from node.peers.services.network import has_libp2p_only_peer
+lazy from node.status import counters
 
 
 def main() -> int:
@@ -42,8 +51,6 @@ def main() -> int:
         if not os.fork():
             supervisor.close()
             return _prepare_and_report(report)
-    from node.status import counters
-
     serve_fork_requests(supervisor, after_fork=counters.reserve_metric_files)
     return 0
 
@@ -54,8 +61,6 @@ def _send_report(report: IO[str], **document: Any) -> None:
 
 def _prepare_and_report(report: IO[str]) -> int:
     """Prepare the site and say how that ended."""
-    from dmsweb.accounts.password.hasher import hash_in_this_process
-
     prepare = _join if "DMS_JOIN_AS" in os.environ else _prepare
     try:
         # Beside pages a hash gives way to everything else and is given up after a while. Here nobody else waits, and on
@@ -69,13 +74,6 @@ def _prepare_and_report(report: IO[str]) -> int:
 
 
 def _prepare(progress: Callable[[str], None]) -> PreparationResult:
-    from django.db import connection
-
-    from capabilities.key import custody
-    from dmsweb.setup import hosts
-    from dmsweb.setup.prepare import prepare
-    from node.peers.services.network import has_libp2p_only_peer
-
     prepared = prepare(progress)
     node = hosts.start_leading()
     return PreparationResult(
@@ -90,8 +88,6 @@ def _prepare(progress: Callable[[str], None]) -> PreparationResult:
 
 
 def _join(progress: Callable[[str], None]) -> PreparationResult:
-    from dmsweb.setup.worker_node import join_site
-
     return join_site(os.environ["DMS_JOIN_AS"], progress)
 
 

@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 
 from django.urls import reverse
 from django.utils.safestring import SafeString
+lazy from markdown_it import MarkdownIt
 
 from dmsweb.manual.contents import map_attachments, map_page_sources, read_page
 
@@ -59,8 +60,6 @@ def load_manual_page(name: str) -> ManualPage:
 
 def parse_manual_page(name: str, markdown: str) -> ManualPage:
     """Return the page with this text. HTML in the text is shown as text."""
-    from markdown_it import MarkdownIt  # only Help needs it, so other processes do not load it
-
     reader = MarkdownIt("commonmark", {"html": False}).enable("table")
     tokens = reader.parse(markdown)
     sections = tuple(_extract_sections(tokens))

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 from django.contrib import admin
 from django.contrib.auth.decorators import login_required
@@ -31,7 +31,6 @@ from node.selectors import nodes_visible_to, peers_visible_to
 SHOWN: Final = 6
 # A shorter text would match keys by chance.
 KEY_ENDING_MIN: Final = 4
-Row = TypeVar("Row", bound=Model)
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,7 +3,6 @@
 import logging
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 from django.db import DatabaseError, close_old_connections
 
@@ -15,7 +14,6 @@ from node.site.rules import PublicNames
 from node.site.selectors import load_public_names
 
 logger = logging.getLogger(__name__)
-Known = TypeVar("Known")
 
 
 class CachedValue[Known]:

@@ -11,6 +11,27 @@ from dataclasses import dataclass
 
 import django
 from django.apps import apps
+lazy from django.conf import settings
+lazy from django.utils import timezone
+
+lazy from dmsweb.accounts.roles import reconcile_roles
+lazy from dmsweb.database.record import record_postgresql_database
+lazy from dmsweb.database.schema import compute_release_id, migrate_if_needed
+lazy from dmsweb.launch.hosts import membership
+lazy from dmsweb.setup import hosts
+lazy from dmsweb.setup.certificate import ensure_certificate
+lazy from dmsweb.setup.registration import record_home_identity
+lazy from dmsweb.setup.steps import (
+    ensure_admin,
+    ensure_local_token,
+    ensure_node,
+    ensure_node_key,
+    validate_broker_url,
+)
+lazy from dmsweb.setup.upgrade import guard_schema_upgrade, is_run_by_other_supervisor
+lazy from dmsweb.setup.upgraded import record_upgrade_steps
+lazy from node.hosts.rules.lease import get_own_leader_term
+lazy from node.models import Node
 
 PASSWORD_BYTES = 15
 ADMIN = "admin"
@@ -40,29 +61,6 @@ def prepare(progress: Callable[[str], None], *, admin: bool = True, verbosity: i
     if not apps.ready:
         os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
         django.setup()
-    # Modules with models can only be imported after django.setup().
-    from django.conf import settings
-    from django.utils import timezone
-
-    from dmsweb.accounts.roles import reconcile_roles
-    from dmsweb.database.record import record_postgresql_database
-    from dmsweb.database.schema import compute_release_id, migrate_if_needed
-    from dmsweb.launch.hosts import membership
-    from dmsweb.setup import hosts
-    from dmsweb.setup.certificate import ensure_certificate
-    from dmsweb.setup.registration import record_home_identity
-    from dmsweb.setup.steps import (
-        ensure_admin,
-        ensure_local_token,
-        ensure_node,
-        ensure_node_key,
-        validate_broker_url,
-    )
-    from dmsweb.setup.upgrade import guard_schema_upgrade, is_run_by_other_supervisor
-    from dmsweb.setup.upgraded import record_upgrade_steps
-    from node.hosts.rules.lease import get_own_leader_term
-    from node.models import Node
-
     home = settings.DMS_HOME
     home.create()
     if os.environ.get("REDIS_URL") or os.environ.get("REDIS_URL_FILE"):

@@ -23,7 +23,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import parse_qs
 
 from channels.db import database_sync_to_async
@@ -50,7 +50,6 @@ from dmsweb.sockets.access import PeerSiteAccess, UserAccess, authenticate_socke
 from dmsweb.sockets.watch import build_access_recheck, cancel_when_access_ends
 
 logger = logging.getLogger(__name__)
-T = TypeVar("T")
 STOPPED = 1012  # how the server closes when it stops
 ENDED = 1000
 REFUSED = 4403

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from node.actors.rules.idempotency import IdempotencyKey
 from node.actors.rules.message import Message
@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from node.actors.impact import Impact
     from node.models import Node
 
-Request = TypeVar("Request", bound=Message)
-Response = TypeVar("Response", bound=Message)
 ENSEMBLE = "/dms/ensemble/"
 ENSEMBLE_ID_MAX = 64
 

@@ -1,7 +1,5 @@
 """Pages of one node: details, samples, onboarding, offboarding, drain."""
 
-from typing import TypeVar
-
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
 from django.db.models import Model, QuerySet
@@ -40,7 +38,6 @@ from node.selectors import (
 )
 from node.workers.selectors import compute_node_state, find_absence_start
 
-Row = TypeVar("Row", bound=Model)
 ONBOARD = "/dms/node/onboarding/onboard"
 OFFBOARD = "/dms/node/onboarding/offboard"
 DRAIN = "/dms/node/drain"

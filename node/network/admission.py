@@ -22,12 +22,10 @@ from collections import OrderedDict
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from capabilities.config.numbers import NUMBERS
 from node.network.buckets import KeyedTokenBuckets
-
-Value = TypeVar("Value")
 
 
 def compute_message_id(topic: str, data: bytes) -> bytes:

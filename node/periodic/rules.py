@@ -4,14 +4,13 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from itertools import islice, takewhile
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from zoneinfo import ZoneInfo
+
+lazy from cronsim import CronSim, CronSimError
 
 from capabilities.rules import times
 from capabilities.rules.refusal import Refusal
-
-if TYPE_CHECKING:
-    from cronsim import CronSim
 
 TEXT_MAX: Final = 200
 FORMS: Final = 'write minute, hour, day, month and weekday, as in "0 3 * * *"; or @daily; or "every 90m"'
@@ -128,9 +127,6 @@ class Recurrence:
 
 def _parse_cron(line: str, after: datetime) -> CronSim:
     """Return the times of a cron line; raise ValueError if it is none."""
-    # The executors import the format of ensembles, and the one for processes must load without this library.
-    from cronsim import CronSim, CronSimError
-
     try:
         return CronSim(line, after)
     except CronSimError as error:

@@ -4,7 +4,7 @@ import time
 import uuid
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 from docker import DockerClient
@@ -19,7 +19,6 @@ from workers.images.base import REFERENCE
 from workers.images.base_files import build_host_tools_layer
 
 WAIT_S = 30.0
-T = TypeVar("T")
 
 
 def wait_for[T](look: Callable[[], T], what: str, wait_s: float = WAIT_S) -> T:

@@ -7,7 +7,6 @@ statement for each table.
 import pickle
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TypeVar
 
 from django.db import connection, transaction
 
@@ -16,8 +15,6 @@ from capabilities.key import custody
 from capabilities.key.rules.keys import PrivateKey
 from node.actors import actor
 from tests.support.database_cleanup import KEPT
-
-Made = TypeVar("Made")
 
 
 @dataclass(frozen=True)

@@ -7,7 +7,6 @@ import pytest
 
 from tests.support.examples import get_search_seed
 
-Case = TypeVar("Case")
 Test = TypeVar("Test", bound=Callable[..., Any])
 
 

@@ -12,7 +12,6 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TypeVar
 from urllib.parse import quote
 
 import psycopg
@@ -20,7 +19,6 @@ from psycopg import sql
 
 from tests.support.require import require
 
-T = TypeVar("T")
 PATIENCE_S = 30.0
 
 

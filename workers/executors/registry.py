@@ -10,6 +10,13 @@ from django.conf import settings
 from node.logger.rules.spans import trace_methods
 from node.machine.rules.executors import get_abilities, load_installed_executors
 from workers.executors.base import Availability, Executor
+lazy from workers.executors.docker.engine import is_engine_missing
+lazy from workers.executors.docker.executor import DockerExecutor
+lazy from workers.executors.docker.rules.container import format_container_name
+lazy from workers.executors.null import NullExecutor
+lazy from workers.executors.process import ProcessExecutor
+lazy from workers.executors.vm import VmExecutor
+lazy from workers.executors.vm.sandboxed_executor import SandboxedVmExecutor, has_sandboxed_guests
 
 logger = logging.getLogger(__name__)
 
@@ -23,23 +30,15 @@ _executors_by_process: dict[tuple[int, str], dict[str, Executor]] = {}
 
 
 def _build_docker_executor(node_did: str) -> Executor:
-    from workers.executors.docker.executor import DockerExecutor
-
     bind_address = os.environ.get(BIND_VARIABLE) or BIND_DEFAULT
     return DockerExecutor(node_did, settings.DMS_HOME.root, bind_address=bind_address)
 
 
 def _build_process_executor(node_did: str) -> Executor:
-    from workers.executors.process import ProcessExecutor
-
     return ProcessExecutor(node_did, settings.DMS_HOME.root)
 
 
 def _build_vm_executor(node_did: str) -> Executor:
-    from workers.executors.docker.engine import is_engine_missing
-    from workers.executors.vm import VmExecutor
-    from workers.executors.vm.sandboxed_executor import SandboxedVmExecutor, has_sandboxed_guests
-
     # After somebody has installed Docker, guests in sandboxes still need their executor until they have ended.
     if is_engine_missing() or has_sandboxed_guests(settings.DMS_HOME.root):
         return SandboxedVmExecutor(node_did, settings.DMS_HOME.root)
@@ -48,8 +47,6 @@ def _build_vm_executor(node_did: str) -> Executor:
 
 
 def _build_null_executor(node_did: str) -> Executor:
-    from workers.executors.null import NullExecutor
-
     return NullExecutor(node_did, settings.DMS_HOME.root)
 
 
@@ -92,8 +89,6 @@ def resolve_container_name(executor: str, node_did: str, execution_id: str) -> s
     """Return the name of an execution on the executor's engine, or the execution's id without an engine."""
     if not get_abilities(executor).runs_on_engine:
         return execution_id
-    from workers.executors.docker.rules.container import format_container_name
-
     return format_container_name(node_did, execution_id)
 
 

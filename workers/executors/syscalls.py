@@ -7,6 +7,7 @@ The sandbox's standalone programs import this file by its name, so it uses only 
 
 import os
 import signal
+lazy import ctypes
 
 # Calls that were added since Linux 5.1 have the same number on all architectures but Alpha and MIPS.
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434
@@ -34,8 +35,6 @@ def become_subreaper() -> None:
 
 
 def _call_libc(name: str, *arguments: int) -> int:
-    import ctypes  # imported late, because it would add to the memory of every sandbox's supervisor
-
     result: int = getattr(ctypes.CDLL(None, use_errno=True), name)(*map(ctypes.c_long, arguments))
     if result < 0:
         error = ctypes.get_errno()

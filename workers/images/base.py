@@ -13,7 +13,6 @@ import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 from docker import APIClient
 from docker.errors import APIError, DockerException, ImageNotFound
@@ -25,7 +24,6 @@ from workers.images.base_files import BaseImageLayer, build_busybox_layer, build
 from workers.images.engine_requests import parse_engine_event
 from workers.storage.fetch.image import add_fetch_command
 
-Result = TypeVar("Result")
 REPOSITORY = OWN
 REFERENCE = "dms.local/base:1"
 # The machine's shell, tools and Python, for the site's own helpers. No ensemble can name it.

@@ -6,7 +6,6 @@ import threading
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from datetime import datetime
-from typing import TYPE_CHECKING, TypeVar
 
 from django.conf import settings
 from django.utils import timezone
@@ -48,13 +47,11 @@ from workers.executors.order import ExecutionRequest
 from workers.executors.registry import get_executors
 from workers.runtime.pool import send_once
 from workers.storage.cache.maintenance import maintain_caches
-
-if TYPE_CHECKING:
-    from workers.executors.docker.executor import DockerExecutor
-    from workers.images.inventory import EngineImage, ImageInventory
+lazy from workers.executors.docker.executor import DockerExecutor
+lazy from workers.images.building import caches
+lazy from workers.images.inventory import EngineImage, ImageInventory
 
 logger = logging.getLogger(__name__)
-Result = TypeVar("Result")
 # The words of the engine when its disk is full.
 FULL = "no space left on device"
 # How many bytes to free before each further try to pull an image. Nobody knows its size beforehand.
@@ -67,8 +64,6 @@ PULL = "workers.tasks.images.pull"
 
 def find_docker_executor(node: Node) -> DockerExecutor | None:
     """Return the node's executor of containers, or None for a node without one."""
-    from workers.executors.docker.executor import DockerExecutor
-
     executor = get_executors(node.identity.did).get("docker")
     return executor if isinstance(executor, DockerExecutor) else None
 
@@ -121,8 +116,6 @@ def maintain_images(node: Node, shortfall_bytes: int = 0) -> int:
 
 def _delete_caches(node: Node, unused_s: float) -> int:
     """Delete the caches that no build has used for so long, and return their size."""
-    from workers.images.building import caches
-
     if freed := caches.delete_unused_caches(settings.DMS_HOME.root, unused_s):
         record_node_event(node, "image", BuildCachesDeleted(freed))
     return freed

@@ -3,14 +3,12 @@
 from capabilities.rules.refusal import Refusal
 from deployments.spec.ensemble.workload.model import Workload
 from workers.executors.base import ExecutorError
+lazy from workers.executors.docker.folders import ENGINE
+lazy from workers.images.checks import fetch_registry_digest
 
 
 def resolve_tag_digest(workload: Workload) -> str:
     """Return the digest that its registry has for the image of an execution. Raise Refusal if it does not tell."""
-    # Imported here, because only this needs the engine's library.
-    from workers.executors.docker.folders import ENGINE
-    from workers.images.checks import fetch_registry_digest
-
     try:
         return fetch_registry_digest(ENGINE, workload)
     except ExecutorError as error:
@@ -19,8 +17,6 @@ def resolve_tag_digest(workload: Workload) -> str:
 
 def find_local_image_id(name: str) -> str:
     """Return the id of the image that has a name on this machine; empty if there is none, or the engine is away."""
-    from workers.executors.docker.folders import ENGINE
-
     try:
         with ENGINE.translate_errors("looking at an image"):
             return str(ENGINE.client().inspect_image(name)["Id"])  # type: ignore[no-untyped-call]

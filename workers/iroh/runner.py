@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Final, TypeVar
 
 from django.db import DatabaseError
 
@@ -18,9 +18,7 @@ from workers.iroh import site
 from workers.iroh.addresses import choose_endpoint_port, list_announced_addresses, select_published_addresses
 from workers.iroh.connections import ConnectionManager
 from workers.iroh.splice import forward_to_web_process
-
-if TYPE_CHECKING:
-    from workers.iroh.binding import Endpoint, Stream
+lazy from workers.iroh.binding import Endpoint, Stream
 
 logger = logging.getLogger(__name__)
 Result = TypeVar("Result")
@@ -118,9 +116,6 @@ class EndpointRunner:
         self._state, self._problem = EndpointState.DOWN, problem
 
     async def _run_endpoint(self, settings: EndpointSettings) -> None:
-        # The library takes 26 MB, which a site without consent does not need.
-        from workers.iroh.binding import Endpoint
-
         outside_addresses = list_announced_addresses()
         secret_key = await self._call_site(site.derive_endpoint_key)
         endpoint = await Endpoint.bind(

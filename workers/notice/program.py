@@ -5,6 +5,8 @@ import signal
 import sys
 from typing import Final
 
+lazy import apprise
+
 SENT: Final = 0
 REFUSED: Final = 3
 NOT_UNDERSTOOD: Final = 4
@@ -14,8 +16,6 @@ def main() -> int:
     """Send the message and return the exit code."""
     request = json.load(sys.stdin)
     signal.alarm(request["limit_s"])  # it ends in time even if its worker was killed
-    import apprise
-
     asset = apprise.AppriseAsset(app_id="dmsweb", app_desc=request["site"], async_mode=False)
     # `Apprise.add` would split the text into several addresses, of which only the first was checked.
     service = apprise.Apprise.instantiate(request["address"], asset=asset)

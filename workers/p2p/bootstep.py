@@ -8,7 +8,7 @@ import logging
 import os
 import threading
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from celery import bootsteps
 from django.conf import settings
@@ -20,9 +20,7 @@ from node.peers.services.network import has_libp2p_only_peer
 from node.wake import NETWORK_QUEUE
 from node.workers.locks import lock_file_until_exit
 from workers.runtime.queues import list_consumed_queues
-
-if TYPE_CHECKING:
-    from workers.p2p.host_runner import HostRunner
+lazy from workers.p2p.host_runner import HostRunner
 
 logger = logging.getLogger(__name__)
 POLL_S = 0.5
@@ -78,7 +76,5 @@ class Network(bootsteps.StartStopStep):
             )
             return
         lock_file_until_exit(home.path("run", "libp2p.lock"), wait=True)
-        from workers.p2p.host_runner import HostRunner
-
         self._host = HostRunner(self._bind, self._stop)
         self._host.run()

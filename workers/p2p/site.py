@@ -5,7 +5,6 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Sequence
-from typing import ParamSpec, TypeVar
 
 from django.db import close_old_connections
 
@@ -51,8 +50,6 @@ class PacedCall:
 
 
 logger = logging.getLogger(__name__)
-P = ParamSpec("P")
-R = TypeVar("R")
 INTERNAL = Refusal("internal_error", "the message could not be handled; the site's log says more", status=500)
 
 

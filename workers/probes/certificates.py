@@ -5,6 +5,8 @@ import ssl
 from pathlib import Path
 from urllib.parse import urlsplit
 
+lazy from cryptography import x509
+
 from capabilities.config.numbers import NUMBERS
 from node.alarm.rules import CertificateValidity
 
@@ -39,8 +41,5 @@ def fetch_certificate_validity(address: str) -> CertificateValidity | None:
 
 
 def _parse_validity(pem: bytes) -> CertificateValidity:
-    # Most sites have no certificate, and the module takes a moment to load.
-    from cryptography import x509
-
     certificate = x509.load_pem_x509_certificate(pem)
     return CertificateValidity(certificate.not_valid_before_utc, certificate.not_valid_after_utc)

@@ -8,6 +8,8 @@ import os
 from pathlib import Path
 from typing import Any
 
+lazy import maxminddb
+
 from capabilities.rules.refusal import Refusal
 from node.capability.rules.location import CONTINENT_BY_CODE, COORDINATES_KM, parse_coordinates
 
@@ -25,9 +27,6 @@ def geolocate_address(path: Path, address: str) -> tuple[dict[str, str], list[fl
 
     What the file does not know is empty. Refusal when the file cannot be read.
     """
-    # Only sites with such a file need this library.
-    import maxminddb
-
     try:
         with maxminddb.open_database(path) as reader:
             raw_record = reader.get(address)

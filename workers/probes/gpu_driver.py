@@ -3,11 +3,10 @@
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Final, TypeVar
+from typing import Final
 
 from capabilities.config.numbers import NUMBERS
 
-Result = TypeVar("Result")
 DRIVER_HANGS: Final = "the NVIDIA driver does not respond"
 # A call into the driver cannot be cancelled. While one is overdue, no further threads pile up behind it.
 _overdue_calls: set[threading.Thread] = set()

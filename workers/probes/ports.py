@@ -15,6 +15,7 @@ from capabilities.config.numbers import NUMBERS
 from node.outside import OUTSIDE
 from workers.executors.base import ExecutorError
 from workers.probes.network import detect_own_address, is_port_busy
+lazy from workers.executors.docker.engine import Engine
 
 
 def list_site_ports() -> dict[int, str]:
@@ -72,9 +73,6 @@ def describe_busy_ports(ports: Iterable[int]) -> str:
 
 def _find_publishing_container(port: int) -> str:
     """Return the name of the container that publishes the port; empty if there is none."""
-    # Only a refusal needs the SDK, which every process would otherwise load at its start.
-    from workers.executors.docker.engine import Engine
-
     engine = Engine()
     with suppress(ExecutorError), engine.translate_errors("listing containers"):
         for container in engine.fetch("/containers/json", timeout_s=NUMBERS.docker_probe_timeout_s):

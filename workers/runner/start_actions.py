@@ -6,7 +6,6 @@ from collections.abc import Callable, Generator
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import TypeVar
 
 from django.db import Error as DatabaseFault
 from django.utils import timezone
@@ -62,7 +61,6 @@ from workers.storage.volume.services import (
 from workers.storage.volume.unnamed import UnnamedVolumes
 
 logger = logging.getLogger(__name__)
-Result = TypeVar("Result")
 # By execution id, the monotonic times of the failed tries that count towards a limit.
 _failed_tries: dict[str, list[float]] = {}
 

@@ -5,17 +5,16 @@ import os
 import sys
 
 import django
+lazy from django.conf import settings
+
+lazy from workers.executors.base import ExecutorError
+lazy from workers.executors.registry import get_executors
 
 
 def main() -> int:
     """Remove containers, sandboxes and networks of the node; return 1 if an engine did not answer."""
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
     django.setup()
-    from django.conf import settings
-
-    from workers.executors.base import ExecutorError
-    from workers.executors.registry import get_executors
-
     did = json.loads(settings.DMS_HOME.path("run", "last.json").read_text())["did"]
     failed = 0
     for name, executor in get_executors(did).items():

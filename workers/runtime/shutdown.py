@@ -18,6 +18,8 @@ from celery.signals import worker_ready, worker_shutting_down
 
 from capabilities.config.numbers import NUMBERS
 from node.workers.stopping import STOPPING, Interrupted, raise_if_stopping, signal_worker_stop
+lazy from deployments.remote.services.part_responses import release_abandoned_part_claims
+lazy from node.workers.claims import abandon_own_claims
 
 logger = logging.getLogger(__name__)
 # For freeing the claims after `worker_stop_s`.
@@ -66,10 +68,6 @@ def treat_sigquit_as_sigterm(**_: Any) -> None:
 
 def _force_exit() -> None:
     """End the process and its beat. The claims are freed first, so that the next worker need not look for them."""
-    # Imported here, because Celery loads the class of its tasks before Django has its models.
-    from deployments.remote.services.part_responses import release_abandoned_part_claims
-    from node.workers.claims import abandon_own_claims
-
     try:
         for child in billiard.active_children():
             if child.pid:

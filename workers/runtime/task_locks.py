@@ -8,14 +8,13 @@ import hashlib
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
-from typing import Final, ParamSpec
+from typing import Final
 
 from celery import current_task
 from django.conf import settings
 
 from node.workers.locks import hold_file_lock_if_free
 
-P = ParamSpec("P")
 LEFT_OVER_S: Final = 24 * 3600
 
 

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, tzinfo
 from enum import StrEnum
-from typing import Any, TypeVar
+from typing import Any
 from uuid import UUID
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
@@ -59,7 +59,6 @@ FIGURES = {
     "disk": "Disk",
     "gpus_held": "GPUs",
 }
-Choice = TypeVar("Choice", bound=StrEnum)
 
 
 def _read_choice[Choice: StrEnum](request: HttpRequest, name: str, default: Choice) -> Choice:

@@ -1,14 +1,11 @@
 """Groups instances, so that one action covers all instances that have the same reason."""
 
 from collections.abc import Callable, Hashable, Iterable, Iterator
-from typing import TypeVar
 
 from capabilities.rules.statements import Statement
 from deployments.engine.plan import Action, Discard, Retire
 from deployments.engine.subjects import Instance
 from deployments.rules.states import Desired
-
-Key = TypeVar("Key", bound=Hashable)
 
 
 def group_instances[Key: Hashable](

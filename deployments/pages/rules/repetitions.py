@@ -1,7 +1,7 @@
 """Leaves out the timeline events that only repeat another. Programs still get every change of the status."""
 
 from collections.abc import Iterable
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from capabilities.rules.statements import Statement
 from deployments.rules.events import EventKind
@@ -32,9 +32,6 @@ class TimelineEvent(Protocol):
     @property
     def statement(self) -> Statement:
         """The event with its typed fields."""
-
-
-Event = TypeVar("Event", bound=TimelineEvent)
 
 
 def drop_repeated_events[Event: TimelineEvent](

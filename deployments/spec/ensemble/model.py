@@ -6,7 +6,7 @@ them from here.
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from typing import Self, TypeVar
+from typing import Self
 
 from deployments.spec.ensemble import schema_fragments
 from deployments.spec.ensemble.choices import FREE, LIMIT, OFFER, IfMissed, IfRunning
@@ -94,7 +94,6 @@ __all__ = [
     "UpdateSpec",
     "VolumeSpec",
 ]
-Named = TypeVar("Named", AllocationSpec, NodeSpec)
 EGRESS, NO_EGRESS, PUBLIC_EGRESS = "egress", "none", "internet"
 # The key in `metadata` with the names of the volumes that are not deleted with the deployment.
 EXTERNAL_VOLUMES = "external_volumes"

@@ -70,7 +70,7 @@ def dump_omissions(omissions: Iterable[Omission]) -> list[OmissionDocument]:
 def parse_omissions(left_out: Sequence[str], documents: object) -> tuple[Omission, ...]:
     """Return the omissions of an event or a message, one for each sentence."""
     facts = chain(documents if isinstance(documents, list) else (), repeat(None))
-    return tuple(map(_parse_omission, left_out, facts))
+    return tuple(map(_parse_omission, left_out, facts, strict=False))
 
 
 def _parse_omission(text: str, document: object) -> Omission:

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable
 from functools import cache, wraps
-from typing import TypeVar
 
 from django.http import HttpRequest, HttpResponse
 from django.template.loader import render_to_string
@@ -12,8 +11,6 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.accounts.login.views import too_many
 from dmsweb.accounts.password.hasher import build_too_many_logins_refusal
 from dmsweb.middleware import POLICY
-
-View = TypeVar("View", bound=Callable[..., object])
 
 
 def checks_password[View: Callable[..., object]](view: View) -> View:

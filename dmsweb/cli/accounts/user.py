@@ -13,6 +13,8 @@ from types import ModuleType
 from typing import Any
 
 import click
+lazy import django
+lazy from django.conf import settings
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
@@ -24,6 +26,18 @@ from dmsweb.cli.common.server_only import require_server
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.client import answers
 from dmsweb.launch.processes.members import list_site_urls
+lazy from capabilities.anchor.contexts import resolve_context_name
+lazy from capabilities.audit.recorder import pop_recorded_changes, start_change_recording
+lazy from capabilities.selectors import get_site_identity
+lazy from capabilities.services import record_audit_entry
+lazy from dmsweb.accounts import services
+lazy from dmsweb.database.schema import is_schema_current
+lazy from dmsweb.setup.prepare import prepare
+lazy from dmsweb.setup.steps import mute_live_warnings_if_down
+lazy from node.actors.impact import Impact
+lazy from node.actors.invocation import invoke
+lazy from node.pages.live import flush_live_updates
+lazy from node.site.rules import list_invitation_warnings
 
 ADMIN = "admin"
 SITE_ANSWER_S = 3.0
@@ -136,8 +150,6 @@ def role_(session: Session, name: str, role: str) -> None:
 )
 @click.option("--team", default="", metavar="ORG/TEAM", help="Team that the person joins, too.")
 def invite(session: Session, role: str, name: str, days: float | None, team: str) -> None:
-    from node.site.rules import list_invitation_warnings
-
     payload = {"Role": role, "Name": name, "Team": team} | ({} if days is None else {"Days": days})
     response = invoke_local_or_remote(session, "/dms/user/invite", payload)
     link = response["Link"]
@@ -169,8 +181,6 @@ def login_link(session: Session, name: str) -> None:
 
 
 def _use_dashboard_host(link: str) -> str:
-    from django.conf import settings
-
     return link.replace("http://127.0.0.1:", f"http://{settings.DMS_DASHBOARD_HOST}:", 1)
 
 
@@ -319,10 +329,6 @@ def invoke_local_or_remote(session: Session, path: str, payload: Mapping[str, ob
     if session.url:
         return session.call(path, payload)
     set_up_account_services(session)
-    from capabilities.selectors import get_site_identity
-    from node.actors.impact import Impact
-    from node.actors.invocation import invoke
-    from node.pages.live import flush_live_updates
 
     def attempt(ask_first: bool) -> tuple[object, list[str]]:
         impact = Impact(ask_first)
@@ -338,11 +344,6 @@ def invoke_local_or_remote(session: Session, path: str, payload: Mapping[str, ob
 
 def record_cli_audit(path: str, request: dict[str, Any]) -> None:
     """Write an action that no behavior carried out to the audit log."""
-    from capabilities.anchor.contexts import resolve_context_name
-    from capabilities.audit.recorder import pop_recorded_changes
-    from capabilities.selectors import get_site_identity
-    from capabilities.services import record_audit_entry
-
     if "Context" in request:
         request = request | {"Context": resolve_context_name(request["Context"])}
     actor, done = get_site_identity().did, pop_recorded_changes()
@@ -361,15 +362,7 @@ def set_up_account_services(session: Session) -> ModuleType:
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
     # The user wants to see the result only; the log lines of the dispatcher belong in the logs of a site.
     os.environ.setdefault("DMS_LOG_LEVEL", "WARNING")
-    import django
-
     django.setup()
-    from capabilities.audit.recorder import start_change_recording
-    from dmsweb.accounts import services
-    from dmsweb.database.schema import is_schema_current
-    from dmsweb.setup.prepare import prepare
-    from dmsweb.setup.steps import mute_live_warnings_if_down
-
     mute_live_warnings_if_down()
     if not is_schema_current():
         prepared = prepare(session.output.log)
@@ -389,8 +382,6 @@ def build_local_only_refusal(session: Session, what: str) -> Refusal:
 
 
 def _build_absolute_url(session: Session, path: str) -> str:
-    from django.conf import settings
-
     if settings.DMS_PUBLIC_URL:
         return f"{settings.DMS_PUBLIC_URL}{path}"
     return next(iter(list_site_urls(session.home)), f"http://127.0.0.1:{settings.DMS_PORT}") + path

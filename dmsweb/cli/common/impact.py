@@ -5,17 +5,17 @@ A script gets the warning and goes on, unless data would be lost: that takes --y
 
 import sys
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import click
 
 from capabilities.rules.refusal import Refusal
 from node.actors.rules.impact import AFFECTS_WORK, DELETES_DATA, DELETES_FIELD, FIELD
+lazy from capabilities.selectors import get_site_identity
+lazy from node.actors.impact import Impact, watch_impact
 
 if TYPE_CHECKING:
     from dmsweb.cli.common.session import Session
-
-Result = TypeVar("Result")
 
 
 def can_prompt(session: Session) -> bool:
@@ -77,8 +77,6 @@ def change_confirmed[Result](
     session: Session, path: str, change: Callable[[], Result], *, ask: bool = True
 ) -> Result:
     """Like `run_confirmed`, for a command that writes to the database itself what the behavior `path` would."""
-    from capabilities.selectors import get_site_identity
-    from node.actors.impact import Impact, watch_impact
 
     def attempt(ask_first: bool) -> tuple[Result, list[str]]:
         impact = Impact(ask_first and ask)

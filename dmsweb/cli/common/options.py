@@ -7,6 +7,7 @@ from typing import Any, TypeVar
 import click
 
 from capabilities.rules.times import parse_span_seconds
+lazy from node.machine.rules.quantities import parse_bytes
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 
@@ -76,8 +77,6 @@ class Size(click.ParamType[int]):
 
     def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> int:
         """Return the number of bytes. Any other value is a usage error."""
-        from node.machine.rules.quantities import parse_bytes  # few verbs need it
-
         try:
             return parse_bytes(value)
         except ValueError as error:

@@ -7,13 +7,16 @@ import sys
 import textwrap
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy from rich import box
+lazy from rich.console import Console
+lazy from rich.table import Table as RichTable
+lazy from rich.text import Text
 
 from deployments.statements.groups import format_subject
 from dmsweb.cli.common.listing import WIDTH, fit_rows_to_width
-
-if TYPE_CHECKING:
-    from dmsweb.cli.common.progress import TransferProgress
+lazy from dmsweb.cli.common.progress import TransferProgress
 
 EXIT_DONE = 0
 EXIT_FAILED = 1
@@ -96,8 +99,6 @@ class Output:
 
     def track_transfer(self, label: str, total: int = 0) -> TransferProgress:
         """Return a counter that shows the progress of a transfer on stderr."""
-        from dmsweb.cli.common.progress import TransferProgress
-
         return TransferProgress(self, label, total)
 
     def print_table(self, table: Table, empty: str = NOTHING) -> None:
@@ -108,11 +109,6 @@ class Output:
         if not sys.stdout.isatty():
             self.print_line("\n".join(_align_rows([table.headers, *table.rows])))
             return
-        from rich import box
-        from rich.console import Console
-        from rich.table import Table as RichTable
-        from rich.text import Text
-
         rich_table = RichTable(box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False)
         for index, header in enumerate(table.headers):
             # People copy the name in the first column into the next command, so it is never wrapped.
@@ -158,7 +154,7 @@ class Output:
 def _align_rows(rows: Sequence[Sequence[str]]) -> list[str]:
     cells = [[cell.replace("\n", " ") for cell in row] for row in rows]
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
-    return ["  ".join(map(str.ljust, row, widths)).rstrip() for row in cells]
+    return ["  ".join(map(str.ljust, row, widths, strict=False)).rstrip() for row in cells]
 
 
 def format_reason_line(reason: Any, document_hint: str = "") -> str:

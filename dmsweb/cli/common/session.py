@@ -16,7 +16,7 @@ import sys
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import Any, NoReturn
 
 import click
 
@@ -31,9 +31,10 @@ from dmsweb.client.saved_login import apply_saved_login
 from dmsweb.client.session import SiteSession
 from dmsweb.home import Home
 from node.actors.rules.impact import FIELD
-
-if TYPE_CHECKING:
-    from dmsweb.client.transport import Transport
+lazy from dmsweb.cli.familiar.hints import describe_unknown_command
+lazy from dmsweb.cli.help.text import write_help
+lazy from dmsweb.client.transport import Transport
+lazy from dmsweb.launch.service.places import become_owner
 
 UTF8 = codecs.getincrementaldecoder("utf-8")
 # These verbs change the machine, not only the site.
@@ -65,8 +66,6 @@ class Session(SiteSession):
     def client(self) -> Transport:
         """The connection to the site, opened at its first use."""
         if self._client is None:
-            from dmsweb.client.transport import Transport
-
             self._client = Transport.connect(self.home, self.url, self.token)
         return self._client
 
@@ -119,8 +118,6 @@ class Session(SiteSession):
         self.url = self.token = ""
         require_server()
         if not os.geteuid() and command.rpartition(" ")[2] not in ROOT_COMMANDS:
-            from dmsweb.launch.service.places import become_owner
-
             become_owner(self.home)
 
     def exit(self, code: int) -> NoReturn:
@@ -137,8 +134,6 @@ class DmsCommand(click.Command):
 
     def format_help(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the help."""
-        from dmsweb.cli.help.text import write_help
-
         write_help(ctx, formatter)
 
 
@@ -155,8 +150,6 @@ class DmsGroup(DmsCommand, click.Group):
         """Return the verb and its words. An unknown name is a usage error."""
         if args[0].startswith("-") or ctx.resilient_parsing or self.get_command(ctx, args[0]):
             return super().resolve_command(ctx, args)
-        from dmsweb.cli.familiar.hints import describe_unknown_command
-
         group = ctx.command_path.partition(" ")[2]
         raise click.UsageError(describe_unknown_command(group, args[0], self.list_commands(ctx)), ctx)
 

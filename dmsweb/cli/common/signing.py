@@ -9,6 +9,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+lazy from urllib3.exceptions import HTTPError
+
 from capabilities.anchor.rules.context import CapabilityContext
 from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules.did import encode_did_key
@@ -23,6 +25,7 @@ from dmsweb.cli.rights.key_ledger import load_hardware_wallet_key
 from node.actors.rules.envelope import Envelope, compose_envelope
 from node.actors.rules.handle import Handle
 from node.peers.rules.addresses import validate_site_url
+lazy from dmsweb.client.connections import create_connection_pool
 
 
 def build_signed_envelope(
@@ -154,10 +157,6 @@ def resolve_destination(session: Session, text: str) -> Handle:
 
 def _fetch_node_handle(address: str) -> Handle:
     """Return the handle of the node at `address`, which its site tells. Raises Refusal."""
-    from urllib3.exceptions import HTTPError
-
-    from dmsweb.client.connections import create_connection_pool
-
     site = validate_site_url(address, allow_http=True)
     try:
         with create_connection_pool(site, True) as pool:

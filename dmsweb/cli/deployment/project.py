@@ -17,6 +17,7 @@ from dmsweb.cli.common.completion import complete_deployment_names
 from dmsweb.cli.common.session import Session
 from dmsweb.client import answers
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden
+lazy from dmsweb.cli.deployment.source import SourceOptions, find_project_outline
 
 if TYPE_CHECKING:
     from deployments.spec.translate.compose import ProjectOutline
@@ -50,8 +51,6 @@ class ProjectOptions:
 
     def load_outline(self, session: Session) -> ProjectOutline:
         """Return the name and the services that its files have."""
-        from dmsweb.cli.deployment.source import SourceOptions, find_project_outline  # it loads the parser
-
         outline = find_project_outline(session, SourceOptions(self.files, self.profiles, self.env_files))
         if outline is None:
             raise click.UsageError(f"this folder has no compose file; name one: {DMS} compose -f FILE")
@@ -155,8 +154,6 @@ def find_current_project(session: Session) -> ProjectOutline | None:
     """Return the compose project of this folder; None if it has none."""
     if not _may_have_compose_file():
         return None
-    from dmsweb.cli.deployment.source import find_project_outline  # it loads the parser, which takes time
-
     return find_project_outline(session)
 
 

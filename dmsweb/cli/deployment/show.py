@@ -32,6 +32,7 @@ from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 from node.machine.rules.binding import format_port_binding
 from node.machine.rules.quantities import format_byte_size
 from node.pages.rules.states import NOT_ANSWERING, get_state_label
+lazy from dmsweb.cli.deployment.timeline import describe_received_job_events
 
 if TYPE_CHECKING:
 
@@ -138,9 +139,6 @@ def format_service_urls(session: Session, rows: Iterable[answers.Allocation]) ->
 def print_timeline(out: Output, events: list[answers.Event], *, is_single_job: bool) -> None:
     """Print the events. Those of a job with one container are in the words of its page."""
     if is_single_job:
-        # It loads all statements, which would slow every other use of this module.
-        from dmsweb.cli.deployment.timeline import describe_received_job_events
-
         lines = describe_received_job_events(events)
     else:
         lines = [(event["at"], event["text"]) for event in events]

@@ -27,6 +27,7 @@ from dmsweb.cli.common.session import Session
 from dmsweb.client.errors import SiteRefusal
 from dmsweb.client.sockets import FIRST_WINDOW_BYTES, build_websocket_arguments, build_websocket_refusal
 from dmsweb.client.transport import Transport
+lazy from dmsweb.cli.deployment.execute import get_window_size
 
 CHUNK_BYTES = 32_768
 DOUBLE_INTERRUPT_S = 2.0
@@ -196,8 +197,6 @@ class ExecClient:
         task.add_done_callback(self.tasks.discard)
 
     async def _send_window_size(self) -> None:
-        from dmsweb.cli.deployment.execute import get_window_size
-
         await self._send_control_message({"resize": list(get_window_size())})
 
     async def _handle_interrupt(self) -> None:

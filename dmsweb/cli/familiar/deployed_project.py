@@ -16,6 +16,7 @@ from dmsweb.cli.deployment.project import (
 )
 from dmsweb.client.instances import UNENDED, fetch_instances, format_full_name
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden
+lazy from deployments.spec.translate.naming import derive_allocation_name
 
 
 class DeployedProject:
@@ -81,8 +82,6 @@ class DeployedProject:
 
     def _map_other_profile_services(self) -> dict[str, str]:
         """Return the deployed services that no chosen profile has, by their names in the ensemble."""
-        from deployments.spec.translate.naming import derive_allocation_name  # it loads the parser
-
         deployed = {spec.get("copy_of") or name for name, spec in self._specs}
         services = {derive_allocation_name(service): service for service in self._outline.unchosen}
         return {name: services[name] for name in sorted(deployed & services.keys())}

@@ -1,6 +1,7 @@
 """`compose config`, `port` and `top`: the verbs of Compose that only look."""
 
 import click
+lazy import yaml
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
@@ -8,6 +9,9 @@ from dmsweb.cli.common.command_line import END_OF_OPTIONS, invoke_command
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.project import get_project_options, resolve_deployment_name
 from dmsweb.client.instances import fetch_instances, filter_instances_by_name, format_full_name
+lazy from deployments.spec.ensemble.text.tree import tree_to_json
+lazy from dmsweb.cli.deployment.source import SourceOptions, load_ensemble_text
+lazy from dmsweb.client.files.uploads import Uploads
 
 # Few images have `ps`. This needs a shell and `tr`, and leaves out the shell itself.
 PROCESSES = (
@@ -25,12 +29,6 @@ PROCESSES = (
 @click.option("--quiet", "-q", is_flag=True, help="Only check the files.")
 def config(session: Session, section: str | None, quiet: bool) -> None:
     """Print the merged files without the services of other profiles. Short forms stay as they are written."""
-    import yaml
-
-    from deployments.spec.ensemble.text.tree import tree_to_json
-    from dmsweb.cli.deployment.source import SourceOptions, load_ensemble_text
-    from dmsweb.client.files.uploads import Uploads
-
     project = get_project_options()
     load_ensemble_text(
         session, SourceOptions(project.files, project.profiles, project.env_files), Uploads(), strict=False

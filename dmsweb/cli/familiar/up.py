@@ -22,6 +22,11 @@ from dmsweb.cli.familiar.deployed_project import DeployedProject
 from dmsweb.cli.files.folder_option import include_option
 from dmsweb.client.instances import UNENDED, fetch_instances
 from dmsweb.client.waiting import watch_site
+lazy from deployments.spec.ensemble.parse import has_schedule
+lazy from dmsweb.cli.change.apply import plan_and_apply_ensemble
+lazy from dmsweb.cli.familiar.selection import ServiceSelection
+lazy from dmsweb.cli.run.one_off import start_and_wait
+lazy from dmsweb.cli.run.schedule import submit_schedule
 
 WAIT_S = RenewedTimeout(900)
 
@@ -84,13 +89,6 @@ def up(
     yes: bool,
 ) -> None:
     """Apply the project, and start what that leaves ended. Without --detach, run `logs` and `stop`."""
-    # They load the parser, which the other verbs of Compose do without.
-    from deployments.spec.ensemble.parse import has_schedule
-    from dmsweb.cli.change.apply import plan_and_apply_ensemble
-    from dmsweb.cli.familiar.selection import ServiceSelection
-    from dmsweb.cli.run.one_off import start_and_wait
-    from dmsweb.cli.run.schedule import submit_schedule
-
     if detach and (judge or aborts):
         raise click.UsageError(
             "--detach does not wait for an end, so it excludes --exit-code-from and its like"

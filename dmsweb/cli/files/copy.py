@@ -8,6 +8,8 @@ from pathlib import Path
 from typing import IO, cast
 
 import click
+lazy from rich.console import Console
+lazy from rich.progress import DownloadColumn, Progress, TimeElapsedColumn, TransferSpeedColumn
 
 from capabilities.rules.refusal import Refusal
 from deployments.rules.states import ALLOCATION_TERMINAL
@@ -41,6 +43,7 @@ from node.machine.rules.quantities import format_mebibytes
 from workers.storage.browse.packer import get_archive_name, pack_tree_path
 from workers.storage.browse.tree import CHUNK_BYTES, FOLDER, FileOperationError, Tree
 from workers.storage.browse.unpacker import UnpackOptions, unpack_into_tree
+lazy from dmsweb.client.files.file_operation import RemoteFileOperation
 
 STREAM = "-"
 MESSAGE_BYTES = 1 << 19
@@ -97,8 +100,6 @@ def _parse_remote_path(text: str) -> RemotePath | None:
 
 
 def _download(session: Session, deployment: str, path: str, target: str) -> int:
-    from dmsweb.client.files.file_operation import RemoteFileOperation
-
     if target == STREAM and sys.stdout.isatty():
         raise Refusal("invalid_request", "an archive does not belong on a terminal", hint="add `| tar t`")
     operation = RemoteFileOperation.for_allocation(session, deployment, "pack", path)
@@ -248,8 +249,6 @@ def _require_included_credentials(source: str, include: tuple[str, ...]) -> None
 
 
 def _upload(session: Session, source: str, deployment: str, path: str) -> int:
-    from dmsweb.client.files.file_operation import RemoteFileOperation
-
     left_out: list[str] = []
     size = None
     if source == STREAM:
@@ -285,9 +284,6 @@ def _show_progress(session: Session, size: int | None) -> Iterator[Callable[[int
     if session.json or not sys.stderr.isatty():
         yield lambda count: None
         return
-    from rich.console import Console
-    from rich.progress import DownloadColumn, Progress, TimeElapsedColumn, TransferSpeedColumn
-
     columns = (DownloadColumn(binary_units=True), TransferSpeedColumn(), TimeElapsedColumn())
     with Progress(*columns, console=Console(stderr=True), transient=True) as progress:
         task = progress.add_task("", total=size)

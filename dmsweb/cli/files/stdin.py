@@ -5,8 +5,12 @@ import select
 import stat
 import threading
 from typing import TYPE_CHECKING
+lazy import asyncio
 
 from capabilities.rules.refusal import Refusal
+lazy from dmsweb.cli.deployment.execute import EXEC
+lazy from dmsweb.cli.deployment.terminal import InputOnlyExecClient
+lazy from dmsweb.client.transport import Transport
 
 if TYPE_CHECKING:
     from dmsweb.cli.common.session import Session
@@ -67,12 +71,6 @@ class StdinFeeder:
         self._finished.set()
 
     def _feed(self) -> None:
-        import asyncio
-
-        from dmsweb.cli.deployment.execute import EXEC
-        from dmsweb.cli.deployment.terminal import InputOnlyExecClient
-        from dmsweb.client.transport import Transport
-
         # A connection of its own: the session's is for one thread.
         client = Transport.connect(self._session.home, self._session.url, self._session.token)
         request = {"EnsembleID": self._deployment, "Attach": True}

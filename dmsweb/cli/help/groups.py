@@ -4,17 +4,14 @@ A verb's module is imported only when the verb runs, so that `--help` and each v
 """
 
 import importlib
-from typing import TYPE_CHECKING
 
 import click
+lazy from click.shell_completion import CompletionItem
 
 from capabilities.rules.product import CLIENT_ONLY
 from dmsweb.cli.common.server_only import MissingServerCommand
 from dmsweb.cli.common.session import HELP_OPTIONS, DmsGroup, create_command_group
 from dmsweb.cli.help.table import COMMANDS, FEATURED_COMMANDS, NOUNS, SERVER_COMMANDS, SIDEBAR, Noun
-
-if TYPE_CHECKING:
-    from click.shell_completion import CompletionItem
 
 
 def _import_command(import_path: str) -> click.Command:
@@ -87,8 +84,6 @@ class LazyGroup(DmsGroup):
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         """Complete a verb from the table; click would import every module. The taught ones suffice to begin."""
-        from click.shell_completion import CompletionItem
-
         texts = {name: noun.about for name, noun in NOUNS.items()}
         texts |= {name: text for section in FEATURED_COMMANDS.values() for name, text in section.items()}
         names = self.list_commands(ctx) if incomplete else dict.fromkeys([*texts, *SIDEBAR.split()])

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import click
+lazy import django
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
@@ -21,6 +22,8 @@ from dmsweb.cli.launch.backups import (
 )
 from node.backup.rules.location import RepositoryLocation
 from node.machine.rules.quantities import format_mebibytes
+lazy from dmsweb.backup.writer import save_site_backup
+lazy from workers.storage.backup.restic import Restic
 
 STREAM = "-"
 ACCESS_HEADINGS = {
@@ -53,8 +56,6 @@ def backup(session: Session, file: str, logs: bool, results: bool, overwrite: bo
     if target is None and session.json:
         raise click.UsageError("with --json the backup cannot go to standard output; give a FILE")
     set_up_django_for_site(session)
-    from dmsweb.backup.writer import save_site_backup
-
     manifest = save_site_backup(session.home, target, logs=logs, results=results, progress=session.output.log)
     if target is None:
         for line in _describe_exclusions(manifest["left_out"]):
@@ -150,8 +151,6 @@ def restore(
 
 
 def _print_snapshots(session: Session, location: RepositoryLocation) -> None:
-    from workers.storage.backup.restic import Restic
-
     with tempfile.TemporaryDirectory() as folder:
         restic = Restic(location, Path(folder), locks=False)
         restic.identity()
@@ -181,6 +180,4 @@ def set_up_django_for_site(session: Session) -> None:
         )
     os.environ["DMS_HOME"] = str(session.home.root)
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
-    import django
-
     django.setup()

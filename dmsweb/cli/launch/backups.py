@@ -16,6 +16,8 @@ from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.cli.common.text_files import TEXT_FILE, read_text
 from dmsweb.client import answers
 from node.backup.rules.run_kinds import format_run_kind
+lazy from dmsweb.cli.launch.backup import set_up_django_for_site
+lazy from node.backup.selectors import require_backup_repository, unseal_repository_location
 
 STATUS: Final = "/dms/backup/status"
 POLL_S: Final = 0.5
@@ -162,11 +164,7 @@ def prove(session: Session, detach: bool) -> None:
 )
 def key(session: Session) -> None:
     """Read the key from the database. No behavior returns it."""
-    from dmsweb.cli.launch.backup import set_up_django_for_site
-
     set_up_django_for_site(session)
-    from node.backup.selectors import require_backup_repository, unseal_repository_location
-
     location = unseal_repository_location(require_backup_repository())
     session.show({"Address": location.address, "Password": location.key}, location.key)
 

@@ -28,6 +28,10 @@ from dmsweb.launch.listen import open_listener
 from dmsweb.launch.listen_settings import read_listen_options
 from dmsweb.launch.report import StartupError
 from node.machine.rules.executors import get_abilities
+lazy from dmsweb.cli.launch.up import abort_start, describe_first_login, start_site_and_wait
+lazy from dmsweb.client.files.ensemble_file import read_valid_ensemble_text
+lazy from workers.executors.docker.engine import INSTALL_HINT
+lazy from workers.executors.process.cgroups import ONLY_ROOT
 
 EXAMPLES = ROOT / "examples"
 MEMORY_DIVISOR = 4
@@ -85,8 +89,6 @@ def demo(session: Session, once: bool) -> None:
 
 
 def _start_site(session: Session, cleanup: ExitStack, *, once: bool) -> None:
-    from dmsweb.cli.launch.up import abort_start, describe_first_login, start_site_and_wait  # slow to import
-
     session.output.log("starting the site")
     options = read_listen_options(port=0 if once or _is_default_port_taken(session) else None)
     started, created = start_site_and_wait(session.home, options, detach=not once)
@@ -126,10 +128,6 @@ def _choose_executor(reported: Mapping[str, answers.ExecutorReport], *, was_runn
     if sandbox.get("available"):
         return "process"
     without = f"Docker is not available ({docker.get('detail') or 'no engine'})"
-    # Imported here because the executors take a moment to load.
-    from workers.executors.docker.engine import INSTALL_HINT
-    from workers.executors.process.cgroups import ONLY_ROOT
-
     # An engine that is there already is nearer than a sandbox, and a sandbox is nearer than a new engine.
     step = docker.get("hint") or INSTALL_HINT
     if step == INSTALL_HINT and sandbox.get("hint") not in (None, "", ONLY_ROOT):
@@ -161,10 +159,6 @@ def _run_example(session: Session, executor: str, cleanup: ExitStack) -> DemoRes
     )
     session.output.log(f"deploying {file.relative_to(EXAMPLES.parent)}")
     submitted = time.time()
-    from dmsweb.client.files.ensemble_file import (
-        read_valid_ensemble_text,  # loading the parser takes as long as all the rest
-    )
-
     created = session.call("/dms/node/deployment/new", {"Ensemble": read_valid_ensemble_text(str(file))})
     cleanup.callback(_stop_example, session, created["EnsembleID"])
     document = wait_for_deployment(session, created["EnsembleID"], RUN_TIMEOUT_S)

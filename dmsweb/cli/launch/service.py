@@ -1,7 +1,7 @@
 """`install`, `upgrade`, `uninstall` and `autostart`: the site, or a further machine of it, under systemd."""
 
 from collections.abc import Callable
-from typing import IO, TypeVar
+from typing import IO
 
 import click
 
@@ -11,8 +11,8 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.impact import confirm_data_loss, confirm_warnings, show_warnings
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.common.session import Session, cli_command, make_yes_option
-
-Result = TypeVar("Result")
+lazy from dmsweb.launch.affected_work import DATA_ONLY, PURGE
+lazy from dmsweb.launch.service.autostart import disable_autostart, enable_autostart
 
 
 @cli_command(
@@ -109,7 +109,6 @@ def upgrade(session: Session) -> None:
 @make_yes_option("Do not ask before data is deleted.")
 def uninstall(session: Session, purge: bool) -> None:
     """Remove the service."""
-    from dmsweb.launch.affected_work import DATA_ONLY, PURGE
     from dmsweb.launch.service.installation import preview_uninstall, uninstall
 
     if purge:
@@ -130,8 +129,6 @@ def uninstall(session: Session, purge: bool) -> None:
 @click.option("--off", is_flag=True, help="No longer start the site at boot.")
 def autostart(session: Session, off: bool) -> None:
     """Write or remove the systemd unit of this home."""
-    from dmsweb.launch.service.autostart import disable_autostart, enable_autostart
-
     home = session.home
     if off:
         _run_install_step(lambda: disable_autostart(home))

@@ -28,6 +28,18 @@ from node.machine.rules.gpu_state import GpuState, GpuStatus
 from node.machine.rules.gpus import Gpu
 from node.machine.rules.hardware import GpuUse
 from node.pages.rules.formats import format_time_span
+lazy from dmsweb.cli.launch.up import (
+    describe_failed_checks,
+    describe_first_login,
+    describe_listening,
+    list_failed_checks,
+    run_in_foreground,
+    start_site_and_wait,
+    warn_about_lost_address,
+)
+lazy from dmsweb.launch.doctor import trial
+lazy from dmsweb.launch.doctor.sleep import check_sleep_lock
+lazy from dmsweb.launch.environment import ensure_requirements
 
 SITE_NAME = "DMS_SITE_NAME"
 # The members of a benchmark's result, with the headings that people see.
@@ -83,16 +95,6 @@ def up(
     workers: int | None,
 ) -> None:
     """Start the site unless it runs, wait until it is ready, and show what the machine lacks."""
-    from dmsweb.cli.launch.up import (
-        describe_failed_checks,
-        describe_first_login,
-        describe_listening,
-        list_failed_checks,
-        run_in_foreground,
-        start_site_and_wait,
-        warn_about_lost_address,
-    )
-
     home = session.home
     options = listen_settings.read_listen_options(bind, port)
     before = control.read_site_status(home)
@@ -240,8 +242,6 @@ def _check_site_firewall(session: Session) -> CheckResult:
 
 def _check_site_sleep(session: Session) -> CheckResult | None:
     """Return whether work keeps this machine awake; None unless it has a screen and its site runs."""
-    # Imported here because the other commands need no probes.
-    from dmsweb.launch.doctor.sleep import check_sleep_lock
     from workers.probes import gpu, screen, wsl
 
     document = control.read_site_status(session.home)
@@ -300,8 +300,6 @@ def _check_site_connections(session: Session) -> list[CheckResult]:
 @click.option("--gpu", "compute", is_flag=True, help="Also run a small computation on each free NVIDIA card.")
 def doctor(session: Session, compute: bool) -> None:
     """Examine the machine. Exit with code 1 only if the site cannot start."""
-    from dmsweb.launch.doctor import trial  # it loads the executor, which the other commands do not need
-
     overrides = {check.name: check for check in run_checks({"sandbox": lambda: _check_site_sandbox(session)})}
     checks = [overrides.get(check.name, check) for check in run_machine_checks(session.home)]
     checks += run_checks(
@@ -354,8 +352,6 @@ def test(session: Session, arguments: tuple[str, ...]) -> None:
 @click.option("--release", help="Commit, tag or .tar.gz file with which the benchmark `release` compares.")
 def bench(session: Session, names: tuple[str, ...], seed: int | None, release: str | None) -> None:
     """Run the package `bench` in a separate process and show its results."""
-    from dmsweb.launch.environment import ensure_requirements
-
     _require_checkout()
 
     # Some benchmarks use helpers of the tests, which need the development packages.

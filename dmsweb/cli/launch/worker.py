@@ -5,6 +5,7 @@ import signal
 import subprocess
 import sys
 from typing import Any
+lazy import json
 
 import click
 
@@ -18,6 +19,8 @@ from dmsweb.env import env_text
 from dmsweb.home import Home
 from dmsweb.launch import affected_work, control, site_addresses
 from dmsweb.launch.hosts import membership
+lazy from dmsweb.cli.launch.redeem import redeem_worker_invitation
+lazy from dmsweb.launch.processes.logs import read_last_log_line
 
 
 @cli_command(
@@ -65,8 +68,6 @@ def worker(session: Session, action: str, node: str, link: str, detach: bool, fo
             hint=f"{DMS} site down stops it",
         )
     if link:
-        from dmsweb.cli.launch.redeem import redeem_worker_invitation
-
         home.create()
         if control.has_site(home):
             hint = "choose an empty DMS_HOME; the link is still good"
@@ -140,8 +141,6 @@ def _run_in_foreground(
 
 
 def _read_last_log_line(log: Any) -> str:
-    from dmsweb.launch.processes.logs import read_last_log_line
-
     return read_last_log_line(log)
 
 
@@ -160,8 +159,6 @@ def _leave_site(session: Session, home: Home) -> dict[str, Any]:
             status=409,
             hint=f"{DMS} site down stops a site",
         )
-    import json
-
     if warnings := _preview_leaving():
         confirm_warnings(session, warnings, deletes=bool(_preview_leaving(affected_work.DATA_ONLY)))
     process = subprocess.run(

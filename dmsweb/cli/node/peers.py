@@ -16,6 +16,7 @@ from dmsweb.cli.node.machine import propose_onboarding
 from dmsweb.client import answers
 from node.pages.rules.states import derive_site_state, get_state_label
 from node.peers.rules.invitations import SHARED_POOL_TEXT, describe_remaining_membership
+lazy from dmsweb.cli.node.hosts import wait_for_leader
 
 peers = create_command_group(
     "peers",
@@ -233,8 +234,6 @@ def invite(
             )
         invited = session.call("/dms/node/workers/invite", {"Node": node, **({"Host": True} if host else {})})
         if host:
-            from dmsweb.cli.node.hosts import wait_for_leader
-
             wait_for_leader(session.client)  # the first invitation starts the site again
         session.show(invited, lambda out: _print_worker_invitation(out, invited))
         return

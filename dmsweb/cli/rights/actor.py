@@ -8,6 +8,7 @@
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
+lazy from difflib import get_close_matches
 
 import click
 
@@ -19,6 +20,7 @@ from dmsweb.cli.common.session import HELP_OPTIONS, Session, cli_command, create
 from dmsweb.cli.common.text_files import read_text
 from dmsweb.client import answers
 from dmsweb.client.optional_requests import warn_on_refusal
+lazy from dmsweb.cli.common.signing import build_signed_envelope, read_token_file, verify_and_unwrap_reply
 
 _REPLY_TIMEOUT_S = NUMBERS.envelope_max_ahead_s + 10.0
 
@@ -111,8 +113,6 @@ def msg(
     tokens: str,
 ) -> None:
     """Print a signed envelope for `send`, `invoke` or `broadcast`."""
-    from dmsweb.cli.common.signing import build_signed_envelope, read_token_file
-
     if topic and (dest or invoke_):
         raise click.UsageError("--broadcast excludes --dest and --invoke")
     document = build_signed_envelope(
@@ -182,8 +182,6 @@ def send(session: Session, envelope: str, dest: str) -> None:
 @DEST
 def invoke(session: Session, envelope: str, message: bool, dest: str) -> None:
     """Post the envelope, wait for the reply and verify who signed it."""
-    from dmsweb.cli.common.signing import verify_and_unwrap_reply
-
     reply, sent_envelope = _post_envelope(session, "invoke", envelope, dest)
     response = verify_and_unwrap_reply(reply, sent_envelope)
     session.output.print_json(response if message else reply)
@@ -198,8 +196,6 @@ def invoke(session: Session, envelope: str, message: bool, dest: str) -> None:
 @DEST
 def broadcast(session: Session, envelope: str, message: bool, dest: str) -> None:
     """Post the envelope, collect the replies and verify who signed them."""
-    from dmsweb.cli.common.signing import verify_and_unwrap_reply
-
     replies, sent_envelope = _post_envelope(session, "broadcast", envelope, dest)
     answers = [verify_and_unwrap_reply(reply, sent_envelope) for reply in replies]
     session.output.print_json(answers if message else replies)
@@ -302,8 +298,6 @@ def _fetch_catalogue_entry(session: Session, path: str) -> answers.CatalogueEntr
     for entry in catalogue:
         if entry["path"] == path:
             return entry
-    from difflib import get_close_matches
-
     close = get_close_matches(path, [entry["path"] for entry in catalogue], n=1)
     hint = f"did you mean {close[0]}?" if close else f"{DMS} behaviors lists them"
     raise Refusal("no_behavior", f"no behavior {path}", status=404, hint=hint)

@@ -10,6 +10,12 @@ import click
 from dmsweb.cli.accounts.user import set_up_account_services
 from dmsweb.cli.common.output import EXIT_FAILED, Output, build_table, format_timestamp
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
+lazy from capabilities.audit.selectors import iter_audit_entries, load_names_by_did
+lazy from capabilities.audit.services import seal_pending_entries, verify_audit_log
+lazy from capabilities.models import AuditEntry
+lazy from dmsweb.pages.audit import describe_audit_entries
+lazy from dmsweb.pages.templatetags.dms import short_ids
+lazy from node.peers.selectors.dids import resolve_did
 
 # The members of an entry from which its sentence is made.
 SENTENCE_FIELDS = ("actor", "path", "outcome", "request", "changes")
@@ -62,9 +68,6 @@ def _filter_options(command: Any) -> Any:
 def listing(session: Session, limit: int, wide: bool, **filters: Any) -> None:
     """Read the log from the site's database. This verb needs no running site."""
     set_up_account_services(session)
-    from capabilities.audit.selectors import iter_audit_entries
-    from node.peers.selectors.dids import resolve_did
-
     filters["who"] = resolve_did(filters["who"], grants=False)
     items = list(iter_audit_entries(**filters, newest_first=True, limit=limit))
 
@@ -82,11 +85,6 @@ def listing(session: Session, limit: int, wide: bool, **filters: Any) -> None:
 
 def _describe_entries(items: Sequence[Mapping[str, Any]]) -> list[str]:
     """Return what each entry says, in the words of the page Audit."""
-    from capabilities.audit.selectors import load_names_by_did
-    from capabilities.models import AuditEntry
-    from dmsweb.pages.audit import describe_audit_entries
-    from dmsweb.pages.templatetags.dms import short_ids
-
     names = load_names_by_did(item["actor"] for item in items)
     rows = [AuditEntry(**{name: item[name] for name in SENTENCE_FIELDS}) for item in items]
     return [
@@ -100,9 +98,6 @@ def _describe_entries(items: Sequence[Mapping[str, Any]]) -> list[str]:
 def export(session: Session, **filters: Any) -> None:
     """Print each entry as soon as it is read, because the log may be larger than the memory."""
     set_up_account_services(session)
-    from capabilities.audit.selectors import iter_audit_entries
-    from node.peers.selectors.dids import resolve_did
-
     filters["who"] = resolve_did(filters["who"], grants=False)
     for item in iter_audit_entries(**filters):
         click.echo(json.dumps(item, sort_keys=True))
@@ -116,8 +111,6 @@ def export(session: Session, **filters: Any) -> None:
 def verifying(session: Session) -> None:
     """Seal the entries that have no seal yet, then check every seal and every entry."""
     set_up_account_services(session)
-    from capabilities.audit.services import seal_pending_entries, verify_audit_log
-
     seal_pending_entries()
     verdict = verify_audit_log()
     document = asdict(verdict) | {"verified": not verdict.faults}

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
 import click
+lazy from django.utils import timezone
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
@@ -20,6 +21,31 @@ from dmsweb.cli.common.remaining_access import print_remaining_access
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.cli.common.text_files import read_text
 from dmsweb.client import answers
+lazy from capabilities.anchor.contexts import (
+    add_anchors,
+    context_load,
+    context_save,
+    create_context,
+    list_context_names,
+    load_anchor_token,
+    load_valid_anchors,
+    remove_anchors,
+    resolve_context_name,
+    resolve_wallet_did,
+    validate_new_context_name,
+)
+lazy from capabilities.key.rules import keystore
+lazy from capabilities.key.rules.did import InvalidDidError, decode_did_key
+lazy from capabilities.key.rules.keys import PrivateKey
+lazy from capabilities.key.rules.wallet_accounts import is_ledger_context
+lazy from capabilities.rules.gojson import loads
+lazy from capabilities.rules.times import ns_to_datetime
+lazy from capabilities.selectors import get_site_context
+lazy from capabilities.token.rules.tokens import TokenList
+lazy from capabilities.token.services import list_expiring_grants
+lazy from dmsweb.cli.rights.key import get_key_path
+lazy from node.cap.ways import list_remaining_access_routes
+lazy from node.peers.selectors.dids import resolve_did
 
 if TYPE_CHECKING:
     from capabilities.token.rules.tokens import Token
@@ -67,10 +93,6 @@ def require_one_anchor_option(options: dict[str, str | None]) -> tuple[str, str]
 def resolve_subject_did(session: Session, subject: str, *, grants: bool) -> str:
     """Return the DID of `subject`: a DID, an account, a machine, a site, or a key on the wallet. Raises Refusal."""
     set_up_account_services(session)
-    from capabilities.anchor.contexts import resolve_wallet_did
-    from capabilities.key.rules.did import InvalidDidError, decode_did_key
-    from node.peers.selectors.dids import resolve_did
-
     # An account may be called `ledger`, but no account's name contains a colon.
     if subject.startswith("ledger:"):
         return resolve_wallet_did(subject)
@@ -90,8 +112,6 @@ def is_token_key(text: str) -> bool:
 
 def list_remaining_access(taken: Iterable[tuple[str, Sequence[str]]]) -> list[answers.CapWay]:
     """Return the ways by which each DID still has at this site the paths that were taken from it."""
-    from node.cap.ways import list_remaining_access_routes
-
     return [
         cast("answers.CapWay", route.wire())
         for did, paths in taken
@@ -101,9 +121,6 @@ def list_remaining_access(taken: Iterable[tuple[str, Sequence[str]]]) -> list[an
 
 def read_tokens(text: str) -> tuple[Token, ...]:
     """Return the tokens of a token list or of a single token, from JSON text, a file, or standard input (-)."""
-    from capabilities.rules.gojson import loads
-    from capabilities.token.rules.tokens import TokenList
-
     if not text.lstrip().startswith("{"):
         text = read_text(text, hint="give the JSON text, the name of a file, or - for standard input")
     return TokenList.from_token_or_list(loads(text.encode(), max_bytes=MAX_FILE_BYTES)).tokens
@@ -119,12 +136,6 @@ def read_tokens(text: str) -> tuple[Token, ...]:
 def new(session: Session, name: str, key_name: str) -> None:
     """Create a context and print the DID of its key."""
     set_up_account_services(session)
-    from capabilities.anchor.contexts import create_context, validate_new_context_name
-    from capabilities.key.rules import keystore
-    from capabilities.key.rules.keys import PrivateKey
-    from capabilities.key.rules.wallet_accounts import is_ledger_context
-    from dmsweb.cli.rights.key import get_key_path
-
     validate_new_context_name(name, key_name)
     wanted = key_name or name
     if not is_ledger_context(wanted) and not (path := get_key_path(session, wanted)).exists():
@@ -141,13 +152,7 @@ def new(session: Session, name: str, key_name: str) -> None:
 def listing(session: Session, context: str) -> None:
     """List the anchors by kind, then the granted tokens, newest first."""
     set_up_account_services(session)
-    from django.utils import timezone
-
-    from capabilities.anchor.contexts import list_context_names, load_valid_anchors, resolve_context_name
     from capabilities.models import Token
-    from capabilities.rules.times import ns_to_datetime
-    from capabilities.selectors import get_site_context
-    from capabilities.token.services import list_expiring_grants
 
     did, anchors = load_valid_anchors(context)
     ending_soon = {row.pk for row in list_expiring_grants(timezone.now())}
@@ -206,8 +211,6 @@ def anchor(session: Session, context: str, **options: str | None) -> None:
     """Verify the given anchors and add them. If one is invalid, add none."""
     kind, value = require_one_anchor_option(options)
     set_up_account_services(session)
-    from capabilities.anchor.contexts import add_anchors
-
     entries = _parse_anchors(kind, value, grants=True)
     change_confirmed(session, "/dms/cap/anchor", lambda: add_anchors(context, **entries))
     record_cli_audit(f"/dms/cap/{kind}/anchor", {"Context": context, "Keys": _list_anchor_keys(entries)})
@@ -222,8 +225,6 @@ def remove(session: Session, context: str, **options: str | None) -> None:
     """Remove the given anchors. Exit with code 1 if the context has none of them."""
     kind, value = require_one_anchor_option(options)
     set_up_account_services(session)
-    from capabilities.anchor.contexts import load_anchor_token, remove_anchors
-
     is_by_key = kind in ("require", "provide") and is_token_key(value)
     entries: dict[str, Any] = (
         {kind: (load_anchor_token(context, kind, value),)}
@@ -249,8 +250,6 @@ def remove(session: Session, context: str, **options: str | None) -> None:
 def save(session: Session, context: str) -> None:
     """Write the context in the file format of the original, and print the path."""
     set_up_account_services(session)
-    from capabilities.anchor.contexts import context_save
-
     path = context_save(context)
     session.show({"context": context, "file": str(path)}, str(path))
 
@@ -261,8 +260,6 @@ def save(session: Session, context: str) -> None:
 def load(session: Session, context: str, file: Path) -> None:
     """Verify the anchors of the file and add them. If one is invalid, add none."""
     set_up_account_services(session)
-    from capabilities.anchor.contexts import context_load
-
     with file.open("rb") as stream:
         held = context_load(context, stream.read(MAX_FILE_BYTES + 1))
     record_cli_audit("/dms/cap/load", {"Context": context})
@@ -273,8 +270,6 @@ def load(session: Session, context: str, file: Path) -> None:
 
 def _parse_anchors(kind: str, value: str, *, grants: bool) -> dict[str, Any]:
     """Return the given anchors as keyword arguments for `add_anchors` and `remove_anchors`."""
-    from node.peers.selectors.dids import resolve_did
-
     return {"roots": (resolve_did(value, grants=grants),)} if kind == "root" else {kind: read_tokens(value)}
 
 

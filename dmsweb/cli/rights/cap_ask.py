@@ -10,6 +10,8 @@ from dmsweb.cli.common.output import EXIT_FAILED, EXIT_UNKNOWN, Output, format_t
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.rights.cap import NODE, cap, context_option, read_tokens, resolve_subject_did
 from dmsweb.client import answers
+lazy from capabilities.token.rules.inspection import inspect_token_chain
+lazy from node.cap.behaviors.check import evaluate_capability_check
 
 
 @cli_command(
@@ -25,8 +27,6 @@ def check(session: Session, context: str, who: str, can: str, on: str) -> None:
     """Exit with code 1 if the call is not allowed, and with 4 if only the other node knows and did not answer."""
     who = resolve_subject_did(session, who, grants=False)
     on = on and resolve_subject_did(session, on, grants=False)
-    from node.cap.behaviors.check import evaluate_capability_check
-
     response = cast(
         "answers.CapCheckResponse",
         evaluate_capability_check(who, can, on, "" if context == NODE else context).wire(),
@@ -50,8 +50,6 @@ def _print_check_result(out: Output, response: answers.CapCheckResponse) -> None
 @click.argument("tokens", metavar="TOKEN|FILE|-")
 def inspect(session: Session, tokens: str) -> None:
     """Draw each chain. Exit with code 1 if a link is not valid. This verb needs no site."""
-    from capabilities.token.rules.inspection import inspect_token_chain
-
     now_ns = time.time_ns()
     chains = [
         [link.document() for link in inspect_token_chain(token, now_ns)] for token in read_tokens(tokens)

@@ -24,6 +24,23 @@ from dmsweb.cli.rights.cap import (
     read_tokens,
     resolve_subject_did,
 )
+lazy from capabilities import services
+lazy from capabilities.anchor.contexts import (
+    add_anchors,
+    load_context,
+    load_context_signer,
+    load_valid_anchors,
+    require_peers_not_ended,
+    resolve_context_name,
+)
+lazy from capabilities.key.rules.hardware_wallet import LedgerKey
+lazy from capabilities.models import Token
+lazy from capabilities.selectors import get_site_identity, select_token_by_key
+lazy from capabilities.token import services as grants
+lazy from capabilities.token import waiver
+lazy from capabilities.token.delegation import delegate_received_tokens
+lazy from capabilities.token.rules.tokens import TokenList
+lazy from node.cap.behaviors.tokens import get_issued_token_row
 
 if TYPE_CHECKING:
     from capabilities.key.rules.keys import Signer
@@ -75,11 +92,6 @@ def grant(session: Session, context: str, **options: Any) -> None:
     The holder of a token that the node granted for use here does not have to attach it to messages.
     """
     token_arguments = _build_token_arguments(session, default_days=DEFAULT_DAYS, **options)
-    from capabilities import services
-    from capabilities.anchor.contexts import load_context, require_peers_not_ended, resolve_context_name
-    from capabilities.selectors import get_site_identity
-    from capabilities.token.rules.tokens import TokenList
-
     if context == NODE and not token_arguments["audience"]:
         require_peers_not_ended([token_arguments["subject"]])
         lifetime = timedelta(seconds=(token_arguments["expires_ns"] - time.time_ns()) / NS)
@@ -110,9 +122,6 @@ def delegate(session: Session, context: str, self_sign: Any, **options: Any) -> 
     token_arguments = _build_token_arguments(
         session, default_days=0.0 if self_sign == "no" else DEFAULT_DAYS, **options
     )
-    from capabilities.token.delegation import delegate_received_tokens
-    from capabilities.token.rules.tokens import TokenList
-
     minted = delegate_received_tokens(
         context, _load_signer(session, context), self_sign=self_sign, **token_arguments
     )
@@ -131,12 +140,6 @@ def delegate(session: Session, context: str, self_sign: Any, **options: Any) -> 
 def revoke(session: Session, context: str, tokens: str) -> None:
     """Revoke tokens that the context's key has issued. For a token given as JSON, print its revocation."""
     set_up_account_services(session)
-    from capabilities import services
-    from capabilities.anchor.contexts import add_anchors, load_context, load_valid_anchors
-    from capabilities.models import Token
-    from capabilities.selectors import select_token_by_key
-    from capabilities.token.rules.tokens import TokenList
-
     is_by_key = is_token_key(tokens)
     row = select_token_by_key(tokens).first() if is_by_key else None
     if tokens.isdigit():
@@ -179,10 +182,6 @@ def revoke(session: Session, context: str, tokens: str) -> None:
 def waive(session: Session, context: str, tokens: str) -> None:
     """Print the waivers as a token list. People give up their own tokens on the page Capabilities."""
     set_up_account_services(session)
-    from capabilities.anchor.contexts import load_valid_anchors
-    from capabilities.token import waiver
-    from capabilities.token.rules.tokens import TokenList
-
     if is_token_key(tokens):
         selected = [token for token in load_valid_anchors(context)[1].provide if token.key == tokens]
         if not selected:
@@ -204,10 +203,6 @@ def waive(session: Session, context: str, tokens: str) -> None:
 def renew(session: Session, number: int) -> None:
     """Print the new token as a token list."""
     set_up_account_services(session)
-    from capabilities.token import services as grants
-    from capabilities.token.rules.tokens import TokenList
-    from node.cap.behaviors.tokens import get_issued_token_row
-
     row = get_issued_token_row(number, "")
     token = grants.renew_grant(row, key=_load_signer(session, row.context) if row.context else None)
     record_cli_audit("/dms/cap/renew", {"ID": number})
@@ -246,9 +241,6 @@ def _build_token_arguments(
 
 def _load_signer(session: Session, context: str) -> Signer:
     """Return the key of the context. For a key on a hardware wallet, ask the user to confirm on the device."""
-    from capabilities.anchor.contexts import load_context_signer
-    from capabilities.key.rules.hardware_wallet import LedgerKey
-
     key = load_context_signer(context)
     if isinstance(key, LedgerKey):
         session.output.log(f"confirm on the hardware wallet: account {key.index}, {key.address}")

@@ -16,6 +16,7 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import build_table
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.launch.processes.members import is_site_running
+lazy from dmsweb.cli.rights.key_ledger import load_hardware_wallet_key
 
 _MAX_KEY_BYTES = 16_384
 # The name of the node's own key, which a running site keeps in memory.
@@ -113,8 +114,6 @@ def lock(session: Session) -> None:
 
 
 def _print_wallet_did(session: Session, name: str) -> None:
-    from dmsweb.cli.rights.key_ledger import load_hardware_wallet_key
-
     wallet_key = load_hardware_wallet_key(session, name)
     wallet_did = encode_did_key(wallet_key.public)
     document = {"name": name, "did": wallet_did, "account": wallet_key.index, "address": wallet_key.address}

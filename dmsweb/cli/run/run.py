@@ -47,6 +47,8 @@ from dmsweb.client.single_task import (
 from dmsweb.client.submission import DeploymentOptions
 from dmsweb.client.task_preparation import PreparedTask, Rerun, TaskInputs, prepare_task
 from node.machine.rules.executors import get_abilities
+lazy from dmsweb.cli.deployment.show import print_inherited_publications
+lazy from dmsweb.client.env_files import resolve_env_options
 
 STANDALONE_OPTIONS = frozenset(
     {"cpu", "ram", "memory", "disk", "gpus", "ports", "volumes", "folder", "executor", "pull", "sleep_after"}
@@ -430,8 +432,6 @@ def _submit_job(session: Session, prepared: PreparedTask, payload: dict[str, Any
         prepared.previous.continue_with(create_submitter(session, yes=yes), payload)
         return prepared.previous.id
     accepted = call_with_price_confirmation(session, "/dms/node/deployment/new", payload, yes=yes)
-    from dmsweb.cli.deployment.show import print_inherited_publications
-
     print_inherited_publications(session, accepted)
     return accepted["EnsembleID"]
 
@@ -439,8 +439,6 @@ def _submit_job(session: Session, prepared: PreparedTask, payload: dict[str, Any
 def _resolve_variables(assignments: tuple[str, ...], files: tuple[str, ...]) -> list[str]:
     if not (assignments or files):
         return []
-    from dmsweb.client.env_files import resolve_env_options  # it loads the YAML reader
-
     return resolve_env_options(assignments, files, os.environ)
 
 

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from datetime import datetime
 from typing import Final
+lazy from zoneinfo import ZoneInfo
 
 from dmsweb.cli.common.output import Table, build_table
 from dmsweb.client import answers
@@ -13,8 +14,6 @@ SCHEDULES: Final = "/dms/node/deployment/list/schedules"
 
 def format_schedule_time(text: str, schedule: answers.ScheduleEntry) -> str:
     """Return a time by the clock of the schedule's zone."""
-    from zoneinfo import ZoneInfo  # most lists have no schedule, and start sooner without it
-
     return f"{datetime.fromisoformat(text).astimezone(ZoneInfo(schedule['TimeZone'])):%Y-%m-%d %H:%M:%S %Z}"
 
 

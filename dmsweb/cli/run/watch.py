@@ -44,6 +44,7 @@ from dmsweb.client.follower import (
 from dmsweb.client.time_limit import compute_deadline, limit_requests
 from dmsweb.client.waiting import retry_during_outage
 from workers.runtime.boot import is_machine_shutting_down, is_session_ending
+lazy from dmsweb.cli.deployment.terminal import run_exec_session
 
 EXIT_INTERRUPTED = BY_SIGNAL + signal.SIGINT
 SHUTDOWN_REQUEST_S = 10.0
@@ -221,8 +222,6 @@ class RunWatcher:
 
     def _attach_terminal(self) -> None:
         """Connect this terminal to that of the command until it ends."""
-        from dmsweb.cli.deployment.terminal import run_exec_session
-
         self._progress.yield_to_output()
         request = {"EnsembleID": self._key, "Attach": True} | build_terminal_fields(has_tty=True)
         try:

@@ -10,6 +10,9 @@ import sys
 from pathlib import Path
 from typing import Final
 
+lazy from cryptography.hazmat.primitives import serialization as forms
+lazy from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
 from capabilities.rules.atomic_files import PRIVATE, write_atomically
 from capabilities.rules.product import INSTALLED, ROOT
 from capabilities.rules.refusal import Refusal
@@ -86,9 +89,6 @@ def write_config_block(file: Path, new: str) -> bool:
 
 def ensure_host_key(folder: Path) -> None:
     """Make the host key unless it exists, and let `ssh` know it."""
-    from cryptography.hazmat.primitives import serialization as forms
-    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-
     if (folder / HOST_KEY).exists() and (folder / KNOWN_HOSTS).exists():
         return
     key = Ed25519PrivateKey.generate()

@@ -5,6 +5,7 @@ import shlex
 import shutil
 from functools import partial
 from pathlib import Path
+lazy import asyncio
 
 import click
 
@@ -23,6 +24,9 @@ from dmsweb.cli.deployment.services import resolve_replica_names
 from dmsweb.cli.ssh import config, handover
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 from dmsweb.client.saved_login import SavedLogin
+lazy from dmsweb.cli.ssh.channels import SshDestination
+lazy from dmsweb.cli.ssh.server import serve_ssh_on_stdio
+lazy from dmsweb.cli.ssh.sharing import SharedServer, fork_server
 
 
 class SshCliCommand(PassthroughCommand):
@@ -122,12 +126,6 @@ def _resolve_target(session: Session, host: str, deployment: str, service: str) 
 
 
 def _serve(session: Session, host_key: Path, host: str, deployment: str, service: str) -> None:
-    import asyncio
-
-    from dmsweb.cli.ssh.channels import SshDestination  # they load asyncssh
-    from dmsweb.cli.ssh.server import serve_ssh_on_stdio
-    from dmsweb.cli.ssh.sharing import SharedServer, fork_server
-
     if not host_key.exists():
         raise Refusal(
             "not_found",

@@ -12,6 +12,10 @@ from dmsweb.cli.deployment.volume import volume
 from dmsweb.cli.volume.sync import volume_node_option
 from dmsweb.client.submission import build_machines_field
 from dmsweb.client.volumes.lookup import build_volume_selector, get_or_create_volume
+lazy from deployments.storage.volume import download
+lazy from dmsweb.cli.run.watch import RunWatcher
+lazy from dmsweb.client.env_files import resolve_env_options
+lazy from dmsweb.client.single_task import dump_escaped_ensemble
 
 
 @cli_command(
@@ -62,11 +66,6 @@ def fill(
     yes: bool,
 ) -> None:
     """Deploy the task, print its log, and exit with its exit code."""
-    from deployments.storage.volume import download  # they load the model of ensembles
-    from dmsweb.cli.run.watch import RunWatcher
-    from dmsweb.client.env_files import resolve_env_options
-    from dmsweb.client.single_task import dump_escaped_ensemble
-
     if not source.lower().startswith(download.SOURCE_SCHEMES):
         raise click.UsageError(
             f"{source} has to begin with https://, s3:// or hf://; {DMS} volumes sync takes a folder"

@@ -2,7 +2,7 @@
 
 import re
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import click
 
@@ -15,9 +15,7 @@ from dmsweb.client import answers
 from dmsweb.client.errors import InvalidArgument
 from node.machine.rules.quantities import format_mebibytes
 from workers.storage.browse.tree import format_file_name
-
-if TYPE_CHECKING:
-    from dmsweb.client.volumes.sync import SyncEndpoints, SyncResult
+lazy from dmsweb.client.volumes.sync import SyncEndpoints, SyncResult, sync_volume
 
 LINKS_SHOWN: Final = 10
 volume_node_option = click.option(
@@ -83,8 +81,6 @@ def sync(
     node: str,
 ) -> None:
     """Run one pass. Exit with 1 if something was left out, or changed while it was read."""
-    from dmsweb.client.volumes.sync import sync_volume  # it loads WebSockets
-
     endpoints, ids = (
         _parse_endpoints(source, target),
         re.fullmatch(r"([0-9]{1,9})(?::([0-9]{1,9}))?", chown),
@@ -130,8 +126,6 @@ def sync(
 
 def _parse_endpoints(source: str, target: str) -> SyncEndpoints:
     """Read the two words. The target is a volume unless it looks like a path, so that no guess deletes files."""
-    from dmsweb.client.volumes.sync import SyncEndpoints
-
     uploads = not target.startswith((".", "/"))
     folder, (name, _, path) = (source, target.partition(":")) if uploads else (target, source.partition(":"))
     if name.startswith((".", "/")) or not name:

@@ -11,6 +11,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
+lazy import fcntl
 
 from deployments.spec.formats.entries import NS
 
@@ -73,8 +74,6 @@ def _detect_writer(descriptor: int) -> bool | None:
     """Say whether a process has a file open or mapped for writing, which forbids a lease; None if that is unknown."""
     if sys.platform != "linux":
         return None
-    import fcntl  # Windows lacks it
-
     try:
         # A writer that comes during the lease causes a signal, and the default one would end this process.
         fcntl.fcntl(descriptor, fcntl.F_SETSIG, signal.SIGURG)

@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 from capabilities.rules.full_disk import find_least_free_folder
 from dmsweb.launch.doctor.check import CheckResult
 from node.machine.rules.engines import DOCKER_SOCKET, EngineTraits, list_other_sockets
+lazy from workers.executors.docker.engine import Engine
 
 COST = "no containers; commands run in the process sandbox only"
 DEFAULT_SOCKET = DOCKER_SOCKET
@@ -134,9 +135,6 @@ def _check_docker_host(address: str) -> CheckResult:
                 "correct or unset DOCKER_HOST",
             )
     if parts.scheme in ("tcp", "http", "https") and parts.hostname:
-        # Imported here because this client, which supports TLS, takes a moment to load.
-        from workers.executors.docker.engine import Engine
-
         availability = Engine().check_availability()
         if not availability.available:
             return CheckResult(

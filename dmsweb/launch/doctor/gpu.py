@@ -8,6 +8,7 @@ from dmsweb.launch.doctor.containers import query_engine, resolve_engine_socket
 from node.machine.rules.engines import EngineTraits
 from node.machine.rules.gpus import AMD, NVIDIA, NVIDIA_HOOK, get_gpu_root
 from node.machine.rules.nvidia_toolkit import UPDATE_HINT, find_unsafe_toolkit_version
+lazy from workers.probes.gpu import read_gpus
 
 NVIDIA_PCI_ID = "0x10de"
 COST = "GPUs of this machine cannot be offered"
@@ -15,8 +16,6 @@ COST = "GPUs of this machine cannot be offered"
 
 def check_gpu_toolkit() -> CheckResult:
     """Say whether the GPUs of this machine answer, and how containers get them."""
-    from workers.probes.gpu import read_gpus  # it needs psutil and pynvml
-
     reading = read_gpus()
     if problem := reading.driver_problem or "; ".join(reading.card_problems):
         return CheckResult(

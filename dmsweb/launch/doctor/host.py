@@ -9,6 +9,8 @@ import time
 from datetime import UTC, datetime
 from pathlib import Path
 
+lazy import redis
+
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from dmsweb.env import env_text
@@ -52,8 +54,6 @@ def check_broker() -> CheckResult:
 
 
 def _check_external_broker() -> CheckResult:
-    import redis
-
     try:
         with redis.Redis.from_url(
             env_text("REDIS_URL"), socket_connect_timeout=TIMEOUT_S, socket_timeout=TIMEOUT_S

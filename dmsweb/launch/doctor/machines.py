@@ -1,18 +1,16 @@
 """Check for the `vm` executor: whether this machine has what starts virtual machines."""
 
 from dmsweb.launch.doctor.check import CheckResult
+lazy from workers.executors.docker.engine import is_engine_missing
+lazy from workers.executors.vm.firmware import find_uefi_firmware
+lazy from workers.executors.vm.image import describe_missing_vm_support, read_qemu_version
+lazy from workers.probes.kvm import find_kvm_group
 
 COST = "virtual machines cannot run"
 
 
 def check_emulator() -> CheckResult:
     """Say whether QEMU is installed, and whether guests run on the processor itself."""
-    # Imported here because the other checks need no executor.
-    from workers.executors.docker.engine import is_engine_missing
-    from workers.executors.vm.firmware import find_uefi_firmware
-    from workers.executors.vm.image import describe_missing_vm_support, read_qemu_version
-    from workers.probes.kvm import find_kvm_group
-
     detail, hint = describe_missing_vm_support()
     if detail:
         return CheckResult("vm", False, detail, COST, hint or "use a worker node with another processor")

@@ -6,6 +6,8 @@ import tempfile
 from pathlib import Path
 
 from dmsweb.launch.doctor.check import CheckResult, find_command_error
+lazy from workers.executors.process import namespaces
+lazy from workers.executors.process.executor import ProcessExecutor
 
 COST = "commands cannot run without Docker, because the process executor only runs them in a sandbox"
 # AppArmor may allow the namespaces to one of these programs alone.
@@ -17,9 +19,6 @@ TRIALS = (
 
 def check_user_namespaces() -> CheckResult:
     """Check whether this user may create user namespaces."""
-    # Imported here because the other checks need no executor.
-    from workers.executors.process import namespaces
-
     errors = [find_command_error(command) for command in TRIALS if shutil.which(command[0])]
     if None in errors:
         return CheckResult("user_namespaces", True, "allowed")
@@ -32,8 +31,6 @@ def check_user_namespaces() -> CheckResult:
 
 def check_sandbox() -> CheckResult:
     """Check whether the executor can start a sandbox with its limits."""
-    from workers.executors.process.executor import ProcessExecutor
-
     with tempfile.TemporaryDirectory(prefix="dms-doctor-") as folder:
         availability = ProcessExecutor(f"doctor {os.getpid()}", Path(folder)).check_availability()
     return build_sandbox_result(

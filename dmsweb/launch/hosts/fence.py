@@ -5,13 +5,13 @@ import threading
 
 import django
 
+lazy from workers.runtime.fencing import FENCE
+
 
 def main() -> None:
     """Apply the leases that the last worker has stored, until this process is killed."""
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
     django.setup()
-    from workers.runtime.fencing import FENCE
-
     FENCE.run(threading.Event(), stands_in=True)
 
 

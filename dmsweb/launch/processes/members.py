@@ -11,6 +11,7 @@ import secrets
 from contextlib import suppress
 from dataclasses import asdict, dataclass, fields
 from pathlib import Path
+lazy import multiprocessing
 
 from capabilities.rules.version import get_release_version
 from dmsweb.home import Home
@@ -56,8 +57,6 @@ def is_supervised() -> bool:
 
 def register_process(home: Home, name: str, migrations: str) -> Path:
     """Record this process until it ends, or until its file is deleted; return that file."""
-    import multiprocessing  # imported here because the command line only reads records
-
     master = multiprocessing.parent_process()
     pid = os.getpid()
     member = UnsupervisedProcess(

@@ -10,6 +10,8 @@ from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
+lazy import grp
+lazy import pwd
 
 from capabilities.rules.product import DEFAULT_PORT, DMS, INSTALLED
 from capabilities.rules.refusal import Refusal
@@ -17,6 +19,7 @@ from dmsweb.launch import affected_work, control, site_addresses
 from dmsweb.launch.assets import update_static_assets
 from dmsweb.launch.hosts import membership
 from dmsweb.launch.service import change, places, polkit, postgresql, publication, release, unit
+lazy from dmsweb.cli.launch.redeem import redeem_worker_invitation
 
 BROKER_PORT = 6379
 # `dmsweb` comes first, because it puts the other packages of the product on the path.
@@ -195,9 +198,6 @@ def _require_root_and_systemd() -> None:
 
 
 def _ensure_service_user(report: Callable[[str], None]) -> None:
-    import grp
-    import pwd
-
     try:
         pwd.getpwnam(places.USER)
     except KeyError:
@@ -233,8 +233,6 @@ def _copy_release(report: Callable[[str], None]) -> Path:
 def _install_worker_node(
     options: InstallOptions, folder: Path, report: Callable[[str], None]
 ) -> dict[str, Any]:
-    from dmsweb.cli.launch.redeem import redeem_worker_invitation
-
     if control.has_site(places.HOME):
         raise Refusal(
             "home_in_use",
@@ -283,8 +281,6 @@ def _create_login_link() -> str:
 
 def _describe_missing_docker() -> dict[str, str]:
     """Return why the node can run no containers, if so."""
-    import grp
-
     try:
         grp.getgrnam("docker")
     except KeyError:

@@ -15,14 +15,22 @@ import sys
 from pathlib import Path
 
 import django
+lazy from django.conf import settings
+lazy from django.db import connections
+
+lazy from capabilities.rules.refusal import Refusal
+lazy from deployments.remote.services.absence import extend_remote_leases, postpone_loss_detection
+lazy from dmsweb.backup.databases import OFFERED, dump_databases, get_database_vendor, load_database_dump
+lazy from dmsweb.database.schema import migrate_if_needed
+lazy from dmsweb.database.sqlite_import import copy_sqlite_to_postgresql
+lazy from dmsweb.setup.hosts import has_several_hosts
+lazy from dmsweb.setup.upgrade import DRAFT
 
 
 def main(action: str, argument: str) -> None:
     """Do one piece of work; a Refusal ends the process with its text."""
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
     django.setup()
-    from capabilities.rules.refusal import Refusal
-
     work = {
         "save": _save,
         "load": _load,
@@ -38,11 +46,6 @@ def main(action: str, argument: str) -> None:
 
 
 def _save(folder: str) -> None:
-    from capabilities.rules.refusal import Refusal
-    from dmsweb.backup.databases import dump_databases
-    from dmsweb.setup.hosts import has_several_hosts
-    from dmsweb.setup.upgrade import DRAFT
-
     # The service could not start, and to go back to the copy would undo what the hosts have written meanwhile.
     if has_several_hosts():
         raise Refusal("not_elected", "the site has several hosts, and this home has no part in that")
@@ -58,11 +61,6 @@ def _save(folder: str) -> None:
 
 
 def _load(folder: str) -> None:
-    from django.conf import settings
-    from django.db import connections
-
-    from dmsweb.backup.databases import OFFERED, get_database_vendor, load_database_dump
-
     if get_database_vendor() == "postgresql":
         connection = connections["default"]
         # pg_restore replaces the tables in the copy, and would leave those that the newer release has added.
@@ -79,26 +77,18 @@ def _load(folder: str) -> None:
 
 
 def _extend(seconds: str) -> None:
-    from deployments.remote.services.absence import extend_remote_leases
-
     print("\n".join(extend_remote_leases(float(seconds))))  # noqa: T201 - the answer to the process that asked
 
 
 def _hold(seconds: str) -> None:
-    from deployments.remote.services.absence import postpone_loss_detection
-
     postpone_loss_detection(float(seconds))
 
 
 def _migrate(_: str) -> None:
-    from dmsweb.database.schema import migrate_if_needed
-
     migrate_if_needed(lambda text: None)
 
 
 def _move(folder: str) -> None:
-    from dmsweb.database.sqlite_import import copy_sqlite_to_postgresql
-
     copy_sqlite_to_postgresql(Path(folder))
 
 

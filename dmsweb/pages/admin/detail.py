@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from django.contrib import admin
 from django.contrib.admin.utils import flatten_fieldsets, label_for_field
@@ -13,7 +13,6 @@ from capabilities.admin import ReadOnlyAdmin
 from dmsweb.pages.admin.columns import render_row_link
 from dmsweb.pages.templatetags.panel import render_model_field
 
-Details = TypeVar("Details")
 RELATED_ROWS_MAX = 10
 
 

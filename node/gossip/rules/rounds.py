@@ -6,11 +6,8 @@ number of sites that know a change therefore multiplies with each round.
 
 from collections.abc import Mapping, Sequence
 from random import Random
-from typing import TypeVar
 
 from capabilities.config.numbers import NUMBERS
-
-Site = TypeVar("Site")
 
 
 def choose_partners[Site](

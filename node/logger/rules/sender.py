@@ -14,6 +14,7 @@ import uuid
 from collections import deque
 from collections.abc import Mapping
 from typing import Any, Final
+lazy from datetime import datetime
 
 import httpx
 
@@ -220,8 +221,6 @@ def build_otlp_logs_request(lines: list[dict[str, Any]]) -> dict[str, Any]:
 
 
 def _build_otlp_record(line: dict[str, Any]) -> dict[str, Any]:
-    from datetime import datetime
-
     moment = datetime.fromisoformat(line["time"])
     rest = {
         name: value

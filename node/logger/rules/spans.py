@@ -12,7 +12,17 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import wraps
-from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
+from typing import Any, Final, Literal
+lazy from collections.abc import Sequence
+
+lazy import requests
+lazy from opentelemetry.context import Context
+lazy from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
+lazy from opentelemetry.sdk.resources import Resource
+lazy from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
+lazy from opentelemetry.sdk.trace.export import BatchSpanProcessor, SpanExportResult
+lazy from opentelemetry.trace import Link, Span, SpanKind, Status, StatusCode, set_span_in_context
+lazy from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.cache import LruCache
@@ -22,13 +32,6 @@ from node.logger.rules.lines import LogOrigin, get_process_name, redact_credenti
 from node.logger.rules.settings import LoggerConfig
 from node.logger.rules.traceparent import TRACE_HEADER, extract_trace_id
 
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
-    from opentelemetry.trace import Span
-    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
-
 logger = logging.getLogger(__name__)
 _current: Final[contextvars.ContextVar[_OpenSpan | None]] = contextvars.ContextVar("dms_trace", default=None)
 _LIBRARY: Final = "opentelemetry"
@@ -36,7 +39,6 @@ SERVER_ERROR_STATUS: Final = 500
 # Some attributes repeat what another site has sent.
 VALUE_MAX: Final = 256
 TRACES_COUNTED: Final = 10_000
-T = TypeVar("T")
 SpanKindName = Literal["INTERNAL", "CLIENT", "SERVER", "CONSUMER"]
 
 
@@ -84,12 +86,6 @@ class Traces:
             threading.Thread(target=old.shutdown, name="traces-end", daemon=True).start()
 
     def _build_provider(self, url: str, api_key: str, interval_s: int) -> TracerProvider:
-        import requests
-        from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
-        from opentelemetry.sdk.resources import Resource
-        from opentelemetry.sdk.trace import TracerProvider
-        from opentelemetry.sdk.trace.export import BatchSpanProcessor, SpanExportResult
-
         library = logging.getLogger(_LIBRARY)
         library.propagate = False
         library.handlers = [_ExportErrorHandler(self)]
@@ -146,9 +142,6 @@ class Traces:
         if provider is None or not (start or within or outer):
             yield
             return
-        from opentelemetry.context import Context
-        from opentelemetry.trace import Link, SpanKind, Status, StatusCode, set_span_in_context
-
         links = []
         if outer is not None and within and extract_trace_id(within) != outer.trace:
             links, outer = [Link(outer.span.get_span_context())], None
@@ -204,8 +197,6 @@ def carried() -> str:
     """Return the current span as a traceparent, for a wake-up, a message or a row; empty outside of a trace."""
     if (opened := _current.get()) is None:
         return ""
-    from opentelemetry.trace import set_span_in_context
-
     opened.keep()
     carrier: dict[str, str] = {}
     _build_propagator().inject(carrier, set_span_in_context(opened.span))
@@ -240,8 +231,6 @@ def _build_attributes(attributes: Mapping[str, str]) -> dict[str, str]:
 
 def _build_propagator() -> TraceContextTextMapPropagator:
     """Return the propagator of W3C's trace context alone. The library's default one would carry baggage, too."""
-    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
-
     return TraceContextTextMapPropagator()
 
 

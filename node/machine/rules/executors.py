@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import cache
 from typing import Any, Final
+lazy from importlib.metadata import entry_points
 
 logger = logging.getLogger(__name__)
 
@@ -141,9 +142,6 @@ BUILT_IN_EXECUTORS: Final[Mapping[str, ExecutorAbilities]] = {
 @cache
 def load_installed_executors() -> Mapping[str, type[Any]]:
     """Return the executor classes of other packages by name. A faulty one is logged and left out."""
-    # Importing this is slow, and most commands only meet built-in executors.
-    from importlib.metadata import entry_points
-
     classes = {}
     for entry_point in entry_points(group=ENTRY_POINT_GROUP):
         if entry_point.name in BUILT_IN_EXECUTORS or not NAME_PATTERN.fullmatch(entry_point.name):

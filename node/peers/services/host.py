@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
 from importlib.util import find_spec
-from typing import Any, TypeVar
+from typing import Any
 
 from django.conf import settings
 from django.db.models import Q
@@ -79,7 +79,6 @@ def is_p2p_host_up() -> bool:
 
 
 POLL_S = 0.1
-T = TypeVar("T")
 
 
 def is_p2p_host_wanted() -> bool:

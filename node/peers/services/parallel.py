@@ -8,13 +8,11 @@ import contextvars
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, as_completed
 from concurrent.futures import TimeoutError as FutureTimeout
-from typing import TypeVar
 
 from capabilities.config.numbers import NUMBERS
 
 # Work gets this much longer than its own time limit before it counts as lost.
 GRACE_S = 0.5
-T = TypeVar("T")
 
 
 def run_concurrently[T](

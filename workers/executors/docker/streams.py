@@ -7,14 +7,13 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TypeVar, cast
+from typing import cast
 
 import requests
 import urllib3
 
 from workers.executors.docker.rules.documents import EngineEvent
 
-T = TypeVar("T")
 POLL_S = 0.2
 HEADER_BYTES = 8
 QUEUE_MAX = 512  # items that a thread has read and nobody has taken

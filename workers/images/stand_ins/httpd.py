@@ -4,6 +4,7 @@ import argparse
 import os
 import socket
 import sys
+lazy from http import HTTPStatus, server
 
 
 def parse_options() -> argparse.Namespace:
@@ -28,7 +29,6 @@ def detach() -> None:
 
 def serve(listener: socket.socket, *, verbose: bool) -> None:
     """Answer requests for the files of the current folder."""
-    from http import HTTPStatus, server  # this is slow, and meanwhile the listener queues connections
 
     class Handler(server.SimpleHTTPRequestHandler):
         def list_directory(self, path: object) -> None:  # noqa: ARG002

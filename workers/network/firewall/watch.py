@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import cache, partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from django.conf import settings
 
@@ -24,9 +24,7 @@ from node.models import Node
 from node.statements.firewall import FirewallStoppedGuests, FirewallTampered
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.registry import get_executors
-
-if TYPE_CHECKING:
-    from workers.executors.docker.executor import DockerExecutor
+lazy from workers.executors.docker.executor import DockerExecutor
 
 logger = logging.getLogger(__name__)
 
@@ -133,8 +131,6 @@ def _reload_status(node: Node) -> FirewallStatus:
 @cache
 def get_firewall_watch(node_did: str) -> FirewallWatch | None:
     """Return the watch of this process; None for a node without containers."""
-    from workers.executors.docker.executor import DockerExecutor
-
     executor = get_executors(node_did).get("docker")
     return FirewallWatch(executor) if isinstance(executor, DockerExecutor) else None
 

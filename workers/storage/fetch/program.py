@@ -17,6 +17,7 @@ from urllib.parse import urlsplit
 
 from workers.storage.fetch.download import DownloadError, download_files
 from workers.storage.fetch.web import describe_web_file, list_hub_files, make_client
+lazy from workers.storage.fetch.s3 import list_s3_files
 
 REPORT_EVERY_S: Final = 5.0
 
@@ -33,8 +34,6 @@ def download_from_s3(
     url: str, folder: Path, secret: str, endpoint: str, include: Sequence[str], *, overwrite: bool = False
 ) -> None:
     """Download an object, or all below a prefix. The secret is `KEY_ID:SECRET_KEY`."""
-    from workers.storage.fetch.s3 import list_s3_files  # its client is slow to load
-
     download_files(list_s3_files(url, secret, endpoint), folder, include, overwrite=overwrite)
 
 

@@ -9,6 +9,8 @@ from typing import Final
 from urllib.parse import unquote, urlsplit
 
 import httpx
+lazy from huggingface_hub import HfApi, hf_hub_url
+lazy from huggingface_hub.hf_api import RepoFile
 
 from workers.storage.fetch.download import (
     RETRY_STATUSES,
@@ -46,9 +48,6 @@ def describe_web_file(client: httpx.Client, url: str) -> RemoteFile:
 
 def list_hub_files(client: httpx.Client, url: str, token: str, endpoint: str) -> list[RemoteFile]:
     """List `hf://[datasets/]OWNER/NAME[@REVISION]`. The hub's own downloader cannot resume after its process ends."""
-    from huggingface_hub import HfApi, hf_hub_url
-    from huggingface_hub.hf_api import RepoFile
-
     name, _, revision = url.removeprefix("hf://").partition("@")
     kind = "dataset" if name.startswith("datasets/") else "model"
     name = name.removeprefix(f"{kind}s/").rstrip("/")

@@ -11,7 +11,6 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from django.conf import settings
 
@@ -55,7 +54,6 @@ LOCK_RETRY_S = 0.1
 DAMAGED_MAX = 100
 # A smaller folder is copied as quickly as a kept one is found and cleaned.
 KEPT_MIN_ENTRIES, KEPT_MIN_BYTES = 100, 8 << 20
-Result = TypeVar("Result")
 
 
 def attach_input_files(request: ExecutionRequest, allocation: Allocation) -> ExecutionRequest:

@@ -16,7 +16,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import closing
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from pydantic import TypeAdapter
 
@@ -58,7 +58,6 @@ from workers.streams.terminals import require_local_execution
 logger = logging.getLogger(__name__)
 TAKE_SNAPSHOT: Final = "workers.tasks.streams.take_snapshot"
 REQUESTED, OUTCOME, SNAPSHOT = "requested", "outcome.json", "snapshot.json"
-State = TypeVar("State")
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from functools import lru_cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from django.core.files.base import ContentFile
 
@@ -18,11 +18,9 @@ from node.storage.rules import UNAVAILABLE, StorageKind, parse_storage_address
 from node.storage.selectors import unseal_storage_credentials
 from node.workers.stopping import raise_if_stopping
 from workers.storage.site.folder import FolderStorage
+lazy from workers.storage.site.s3 import S3Storage
 
-if TYPE_CHECKING:
-    from workers.storage.site.s3 import S3Storage
-
-type Backend = "FolderStorage | S3Storage"
+type Backend = FolderStorage | S3Storage
 type StorageOperation = Callable[[Backend], object]
 # A mount point without its share lacks this file, and must not get files in the share's place.
 MARKER_FILE: Final = "in-use"
@@ -86,8 +84,6 @@ def _get_backend(address: str, folder: str, sealed: bytes) -> Backend:
     place = parse_storage_address(address)
     if place.kind is StorageKind.FOLDER:
         return FolderStorage(Path(place.path, folder))
-    from workers.storage.site.s3 import S3Storage
-
     return S3Storage(unseal_storage_credentials(SiteStorage(sealed=sealed)), folder)
 
 

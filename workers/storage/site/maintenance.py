@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, suppress
 from datetime import datetime, timedelta
 from functools import partial
-from typing import TypeVar
 
 from django.conf import settings
 from django.db import IntegrityError, transaction
@@ -45,7 +44,6 @@ from workers.streams.node import NodeAwayError
 
 logger = logging.getLogger(__name__)
 REPORT_EVERY_S = 0.5
-Thing = TypeVar("Thing")
 
 
 def maintain_site_storage() -> None:

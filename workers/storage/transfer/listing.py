@@ -10,6 +10,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final, NamedTuple
+lazy import fcntl
 
 from workers.storage.browse.tree import FOLDER, MODE_BITS, PIN, FileOperationError, format_file_name
 
@@ -105,8 +106,6 @@ def pin_file(folder: int, name: bytes, kind: str) -> Iterator[str]:
         if KINDS.get(stat.S_IFMT(os.lstat(name, dir_fd=folder).st_mode)) != kind:
             raise FileNotFoundError(errno.ENOENT, f"it is no {kind}", name)
         if sys.platform == "darwin":
-            import fcntl  # the interpreter of a helper may lack it
-
             # A program that syncs through the Python API must keep its working directory.
             name = fcntl.fcntl(folder, fcntl.F_GETPATH, bytes(1024)).partition(b"\0")[0] + b"/" + name
         else:

@@ -29,6 +29,7 @@ from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import Mount
 from workers.storage.volume.engine_socket import contains_engine_socket, resolve_engine_socket
+lazy from node.storage.services import drop_stored_group
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
 # The Dockerfile sets this variable.
@@ -132,9 +133,6 @@ def set_volume_folder_aside(home: Path, folder: str, name: str, new_name: str, r
     """
     path = get_volume_folder(home, folder, name)
     if name == FILES_VOLUME:
-        # Imported here, because `doctor` loads this module without Django.
-        from node.storage.services import drop_stored_group
-
         drop_stored_group(f"{UPLOADS}/{folder}")
     if replaces and os.path.lexists(path):
         final = get_volume_folder(home, folder, replaces)

@@ -8,7 +8,6 @@ import pwd
 from collections.abc import Iterable
 from dataclasses import replace
 from pathlib import Path
-from typing import TypeVar
 
 from capabilities.rules.product import DMS
 from deployments.models import Allocation
@@ -16,8 +15,6 @@ from deployments.spec.ensemble.workload.hooks import PreStartHook
 from deployments.spec.ensemble.workload.model import Workload
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import Mount
-
-Runs = TypeVar("Runs", Workload, PreStartHook)
 
 
 def apply_machine_user[Runs: (Workload, PreStartHook)](

@@ -56,6 +56,7 @@ from workers.storage.volume.folders import (
     scan_volume_folders,
     set_volume_folder_aside,
 )
+lazy from workers.executors.docker import folders as rooted
 
 logger = logging.getLogger(__name__)
 MEASURE = "workers.tasks.volumes.measure"
@@ -274,9 +275,6 @@ def _measure_free_home_bytes() -> int:
 
 def _remove_as_root(folder: Path) -> str:
     """Delete a folder that contains files closed to the site's user. Return the error if something is left."""
-    # Imported here, because only this needs the engine's library.
-    from workers.executors.docker import folders as rooted
-
     try:
         rooted.remove_folder_as_root(folder)
     except ExecutorError as error:
@@ -286,8 +284,6 @@ def _remove_as_root(folder: Path) -> str:
 
 def _measure_as_root(folder: Path) -> int:
     """Return the size of a folder that contains files closed to the site's user."""
-    from workers.executors.docker import folders as rooted
-
     try:
         return rooted.measure_folder_as_root(folder)
     except ExecutorError as error:

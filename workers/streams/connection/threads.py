@@ -3,11 +3,9 @@
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
 
 from django.db import close_old_connections
 
-T = TypeVar("T")
 _threads = ThreadPoolExecutor(8, thread_name_prefix="connection")
 
 

@@ -1,7 +1,7 @@
 """Sends this site's copies of contracts and statements to the other party, until they have arrived."""
 
 from datetime import datetime, timedelta
-from typing import Final, TypeVar
+from typing import Final
 
 from django.db.models import Q
 from django.utils import timezone
@@ -21,8 +21,6 @@ EARLY: Final = "statement_early"
 AFTER_REFUSAL: Final = timedelta(minutes=5)
 # A site that was restored from a backup gets back a contract that still runs.
 RESEND_INTERVAL: Final = timedelta(days=1)
-
-Row = TypeVar("Row", Contract, Statement)
 
 
 def schedule_delivery[Row: (Contract, Statement)](row: Row, now: datetime) -> None:

@@ -101,7 +101,7 @@ class Series(Run):
         self.add_value(positions[0], values[0])
         later_positions, later_values = positions[1:], values[1:]
         is_plain = not self.held and self.not_finite_since is None and sum(map(abs, values)) <= VALUE_MAX
-        if is_plain and all(map(lt, positions, later_positions)):
+        if is_plain and all(map(lt, positions, later_positions, strict=False)):
             self.points.extend(zip(later_positions, later_values, strict=True))
             self.end = positions[-1]
             self.values_seen += len(later_values)

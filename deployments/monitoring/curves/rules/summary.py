@@ -12,6 +12,7 @@ from deployments.monitoring.curves.rules.files import FileFormat
 from deployments.monitoring.curves.rules.records import CsvParser, UnreadableLineError, parse_json_line
 from deployments.monitoring.curves.rules.table import SeriesTable
 from deployments.monitoring.curves.rules.trainer_state import HistoryParser
+lazy from deployments.monitoring.curves.rules.events import parse_events
 
 LINE_MAX_BYTES: Final = 64 << 10
 # Each read repeats so many bytes. If they have changed, the file was rewritten, as Lightning does for a new column.
@@ -85,9 +86,6 @@ class FileSummary:
         self.table.compact()
 
     def _add_events(self, new_bytes: bytes) -> int:
-        # Only a site whose jobs write event files needs Protocol Buffers in its memory.
-        from deployments.monitoring.curves.rules.events import parse_events
-
         events = parse_events(new_bytes, is_inside_record=self.is_inside_line)
         for tag, (steps, values) in events.scalars.items():
             self.table.add_scalars(tag, steps, values)

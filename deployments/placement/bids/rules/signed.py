@@ -135,7 +135,9 @@ class BidTerms:
             default_rights=body.get("DefaultRights") is True,
             router=str(body.get("Router") or "").replace("\x00", "")[:64],
             contract=str(body.get("Contract") or "").replace("\x00", "")[:160],
-            gpus=tuple(map(_read_gpu_kind, list(body.get("GPUs") or ())[:GPU_KINDS_MAX], gpu_details)),
+            gpus=tuple(
+                map(_read_gpu_kind, list(body.get("GPUs") or ())[:GPU_KINDS_MAX], gpu_details, strict=False)
+            ),
             offline_limit_s=_parse_number(body.get("OfflineLimitSeconds")) or None,
             interruptible=body.get("Interruptible") is True,
         )

@@ -3,7 +3,7 @@
 import time
 from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import FIRST_COMPLETED, Future, wait
-from typing import Final, TypeVar
+from typing import Final
 
 from capabilities.config.numbers import NUMBERS
 from node.models import Peer
@@ -14,7 +14,6 @@ from node.peers.services.endpoint import read_endpoint_status
 CHECK_S: Final = 0.05
 BID_LATE: Final = "it has not answered in time"
 BID_OFFLINE: Final = "it is offline"
-Response = TypeVar("Response")
 
 
 def wait_for_responses[Response](

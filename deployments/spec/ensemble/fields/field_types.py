@@ -4,7 +4,7 @@ import re
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from capabilities.rules import units
 from deployments.spec.ensemble import schema_fragments
@@ -18,8 +18,6 @@ from deployments.spec.ensemble.fields.records import FieldType, Record, to_json_
 from deployments.spec.ensemble.problems import join_field_path
 from deployments.spec.ensemble.text import tree
 
-Item = TypeVar("Item")
-Inner = TypeVar("Inner", bound=Record)
 # Sizes as people write them for containers: 512m.
 SIZES: Final = {**units.SIZES, **{prefix: units.BINARY_SIZES[prefix] for prefix in "KMG"}}
 
@@ -260,7 +258,7 @@ def text_map(find_problem: Callable[[str, str], tuple[str, str] | None]) -> Fiel
         else:
             for path, item in reader.read_list(key, hint="write `NAME: VALUE` lines"):
                 name, _, values_by_name[name] = read_item_text(reader.context, item, path).partition("=")
-        for problem in filter(None, map(find_problem, values_by_name, values_by_name.values())):
+        for problem in filter(None, map(find_problem, values_by_name, values_by_name.values(), strict=False)):
             reader.error(key, *problem)
         return values_by_name
 

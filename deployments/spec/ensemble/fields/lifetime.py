@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from functools import partial
-from typing import ClassVar, Final, Self, TypeVar
+from typing import ClassVar, Final, Self
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
@@ -17,7 +17,6 @@ from deployments.spec.ensemble.text.tree import Scalar
 from node.periodic.hours import WeeklyHours
 from node.periodic.rules import Recurrence, parse_time_zone
 
-Choice = TypeVar("Choice", bound=StrEnum)
 MAX_RESTARTS: Final = 1_000_000
 MAX_RETRY: Final = 1_000
 _pause = partial(field_types.duration_with_default, example="10s or 5m")

@@ -3,12 +3,11 @@
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, fields, replace
 from functools import cache
-from typing import Any, ClassVar, Final, Self, TypeVar
+from typing import Any, ClassVar, Final, Self
 
 from deployments.spec.ensemble import schema_fragments
 from deployments.spec.ensemble.fields.reader import FieldReader, MapShape
 
-Value = TypeVar("Value")
 DOCKER: Final = "docker"
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from deployments.spec.ensemble import schema_fragments
 from deployments.spec.ensemble.fields import field_types
@@ -27,7 +27,6 @@ from deployments.spec.ensemble.workload.options import HOST, NO_NETWORK, SHARED_
 from deployments.spec.ensemble.workload.python import PythonEnvironment
 from deployments.spec.ensemble.workload.virtual_machine import VmDiskSpec
 
-AnyHook = TypeVar("AnyHook", bound=LifecycleHook)
 # Members that queries, the translator and the command line name.
 KEEP, UNNAMED, EXPOSE, GRACE = "keep_container", "unnamed_volumes", "expose", "stop_grace_period"
 GRACE_MAX_S: Final = 600.0

@@ -15,6 +15,8 @@ from dataclasses import dataclass, replace
 from itertools import groupby
 from typing import Final, NamedTuple
 
+lazy from pathspec.patterns.gitignore.basic import GitIgnoreBasicPattern
+
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.ignore import recode_as_utf8
 
@@ -124,8 +126,6 @@ def _parse_patterns(content: bytes) -> Iterator[_Pattern]:
 
 def _translate_glob(glob: str) -> str:
     """Return the regular expression of a pattern; empty for a malformed one, which matches nothing in Git."""
-    from pathspec.patterns.gitignore.basic import GitIgnoreBasicPattern  # it is slow to import
-
     with suppress(ValueError, re.error):
         if expression := GitIgnoreBasicPattern(_spell_for_whole_path(glob)).regex:
             return str(expression.pattern)

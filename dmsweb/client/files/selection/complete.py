@@ -11,6 +11,7 @@ from deployments.spec.formats.selection.model import Omission, Purpose, Selectio
 from deployments.spec.formats.selection.select import select_files
 from dmsweb.client.files.selection.local_folder import LocalFolder
 from dmsweb.client.files.selection.report import NAMED_MAX, format_include_options, format_omission
+lazy from dmsweb.client.files.selection import build_sources
 
 
 def select_build_context(folder: Path, dockerfile: str, included: Set[str]) -> Selection:
@@ -25,8 +26,6 @@ def require_credentials_of_build(
     """Raise Refusal if the Dockerfile at this path, or the `inline` one, would copy a credential that stays at home."""
     if not (credentials := selection.withheld_credentials):
         return
-    from dmsweb.client.files.selection import build_sources  # it loads the builder's parser
-
     text = inline or build_sources.read_dockerfile(folder / dockerfile)
     credentials = build_sources.filter_copied(text, credentials)
     own_file = folder / f"{dockerfile}{DOCKERIGNORE}"

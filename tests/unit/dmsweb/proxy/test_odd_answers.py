@@ -113,7 +113,7 @@ def test_response_parsing_is_independent_of_chunk_boundaries() -> None:
         data = damaged(chance)
         cuts = [0, *sorted(chance.choices(range(len(data)), k=chance.choice((1, 3, 100)))), len(data)]
         whole = outcome(data)
-        assert outcome(*map(data.__getitem__, map(slice, cuts, cuts[1:]))) == whole, data
+        assert outcome(*map(data.__getitem__, map(slice, cuts, cuts[1:], strict=False))) == whole, data
         if whole and whole[0]:
             passed = [header for header in whole[1] if header[0] != b"transfer-encoding"]
             assert list(h11.Response(status_code=whole[0], headers=passed).headers) == passed

@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from capabilities.rules.atomic_files import write_atomically
 from deployments.spec.formats.entries import FOLDER, NS, ROOT, BundleEntry
@@ -41,7 +41,6 @@ TICK_NS: Final = 10_000_000
 REMOVED_AS_ROOT_MAX: Final = 400
 # A job decides how many files it creates, so no more than this are held in memory. The engine streams any number.
 LISTED_MAX: Final = 200_000
-Record = TypeVar("Record")
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,9 +4,7 @@ Every member may be missing, and many are null in place of empty: engines and th
 """
 
 from collections.abc import Collection, Mapping
-from typing import TypedDict, TypeVar, cast
-
-Document = TypeVar("Document", bound=Mapping[str, object])
+from typing import TypedDict, cast
 
 
 class VolumeDriver(TypedDict, total=False):

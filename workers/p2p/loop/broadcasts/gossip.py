@@ -15,6 +15,7 @@ from typing import Any
 
 import trio
 from libp2p.peer.peerstore import PeerStoreError
+lazy from libp2p.peer.id import ID
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
@@ -245,6 +246,4 @@ class Gossip:
 
 
 def _parse_peer_id(raw: bytes) -> Any:
-    from libp2p.peer.id import ID
-
     return ID(raw)
