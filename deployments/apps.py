@@ -3,22 +3,6 @@
 from django.apps import AppConfig
 from django.db.models.signals import pre_delete
 
-lazy from capabilities.rules.statements import register_statements
-lazy from deployments.engine.freed_resources import on_resources_freed
-lazy from deployments.monitoring import tracing
-lazy from deployments.monitoring.metrics import collect_deployment_metrics
-lazy from deployments.needs.commands import register_watches
-lazy from deployments.placement.consent.services import accept_site
-lazy from deployments.remote.goodbye.services import advance_deployments_on_site
-lazy from deployments.remote.services.routing import resolve_allocation_inbox, resolve_ensemble_inbox
-lazy from deployments.storage.results.release import remember_former_addresses
-lazy from node.actors.registry import load_behaviors
-lazy from node.actors.rules.inboxes import ROUTES
-lazy from node.machine.signals import capacity_freed
-lazy from node.models import Peer
-lazy from node.peers.signals import agreement_ended_there, agreement_made
-lazy from node.status.metrics import SOURCES
-
 
 class DeploymentsConfig(AppConfig):
     """Registers behaviors, metrics, inboxes and signals of deployments when Django starts."""
@@ -28,6 +12,22 @@ class DeploymentsConfig(AppConfig):
 
     def ready(self) -> None:
         """Register everything that this package adds to lower packages."""
+        from capabilities.rules.statements import register_statements
+        from deployments.engine.freed_resources import on_resources_freed
+        from deployments.monitoring import tracing
+        from deployments.monitoring.metrics import collect_deployment_metrics
+        from deployments.needs.commands import register_watches
+        from deployments.placement.consent.services import accept_site
+        from deployments.remote.goodbye.services import advance_deployments_on_site
+        from deployments.remote.services.routing import resolve_allocation_inbox, resolve_ensemble_inbox
+        from deployments.storage.results.release import remember_former_addresses
+        from node.actors.registry import load_behaviors
+        from node.actors.rules.inboxes import ROUTES
+        from node.machine.signals import capacity_freed
+        from node.models import Peer
+        from node.peers.signals import agreement_ended_there, agreement_made
+        from node.status.metrics import SOURCES
+
         register_statements("deployments.statements")
         load_behaviors("deployments")
         register_watches()

@@ -4,7 +4,7 @@ import json
 import logging
 import time
 from collections.abc import Callable, Iterable
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 import redis
 from django.core.cache.backends.base import DEFAULT_TIMEOUT
@@ -14,7 +14,6 @@ from django.core.cache.backends.redis import RedisCache
 from capabilities.config.numbers import NUMBERS
 
 logger = logging.getLogger(__name__)
-Result = TypeVar("Result")
 IN_MEMORY_MAX = 10_000
 
 
@@ -60,7 +59,9 @@ class SiteCache(RedisCache):
         self._address = server
         self._copy = LocMemCache(server, params | {"OPTIONS": {"MAX_ENTRIES": IN_MEMORY_MAX}})
 
-    def _call_with_fallback(self, shared: Callable[[], Result], fallback: Callable[[], Result]) -> Result:
+    def _call_with_fallback[Result](
+        self, shared: Callable[[], Result], fallback: Callable[[], Result]
+    ) -> Result:
         """Return the result of `shared`, or that of `fallback` if Redis is away or refuses."""
         until = self._away_until.get(self._address)
         if until is not None:
@@ -78,11 +79,11 @@ class SiteCache(RedisCache):
             self._away_until.pop(self._address, None)
         return result
 
-    def _read(self, method: Callable[..., Result], *arguments: object) -> Result:
+    def _read[Result](self, method: Callable[..., Result], *arguments: object) -> Result:
         fallback: Callable[..., Result] = getattr(self._copy, method.__name__)
         return self._call_with_fallback(lambda: method(*arguments), lambda: fallback(*arguments))
 
-    def _write(self, method: Callable[..., Result], *arguments: object) -> Result:
+    def _write[Result](self, method: Callable[..., Result], *arguments: object) -> Result:
         fallback: Result = getattr(self._copy, method.__name__)(*arguments)
         return self._call_with_fallback(lambda: method(*arguments), lambda: fallback)
 

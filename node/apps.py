@@ -2,12 +2,6 @@
 
 from django.apps import AppConfig
 
-lazy from capabilities.rules.statements import register_statements
-lazy from capabilities.token.revocations import add_revocation_listener
-lazy from node.actors.registry import load_behaviors
-lazy from node.peers.services.outgoing import enqueue_revocations
-lazy from node.peers.services.revocations import schedule_revocation_gossip
-
 
 class NodeConfig(AppConfig):
     """The app of nodes; it registers their behaviors at start."""
@@ -17,6 +11,12 @@ class NodeConfig(AppConfig):
 
     def ready(self) -> None:
         """Register the node's behaviors, and what happens after a revocation."""
+        from capabilities.rules.statements import register_statements
+        from capabilities.token.revocations import add_revocation_listener
+        from node.actors.registry import load_behaviors
+        from node.peers.services.outgoing import enqueue_revocations
+        from node.peers.services.revocations import schedule_revocation_gossip
+
         register_statements("node.statements")
         load_behaviors("node")
         add_revocation_listener(enqueue_revocations)

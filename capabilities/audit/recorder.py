@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Any, ClassVar, TypedDict, TypeVar
+from typing import Any, ClassVar, TypedDict
 
 from django.core.serializers.json import DjangoJSONEncoder
 from django.db import models
@@ -23,7 +23,6 @@ from capabilities.audit.names import AuditNameCache, list_referenced_rows
 from capabilities.audit.rules import SECRET, redact_secrets
 from capabilities.config.numbers import NUMBERS
 
-Model = TypeVar("Model", bound=models.Model)
 State = dict[str, Any]
 Sides = dict[str, State | None]
 SIDES = ("before", "after")
@@ -173,7 +172,7 @@ def list_recorded_models() -> set[type[models.Model]]:
     return set(_fields)
 
 
-class RecordedRows(models.QuerySet[Model]):
+class RecordedRows[Model: models.Model](models.QuerySet[Model]):
     """A query set that records changes of many rows at once."""
 
     def update(self, **values: Any) -> int:

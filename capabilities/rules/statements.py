@@ -21,7 +21,6 @@ from typing import (
     ClassVar,
     Self,
     TypedDict,
-    TypeVar,
     dataclass_transform,
     get_args,
     get_origin,
@@ -29,8 +28,6 @@ from typing import (
 )
 
 type JsonValue = str | int | float | bool | list[JsonValue] | dict[str, JsonValue] | None
-ValueT = TypeVar("ValueT")
-StatementT = TypeVar("StatementT", bound="Statement")
 
 
 class StatementDocument(TypedDict):
@@ -60,11 +57,11 @@ class Statement(ABC):
         """Return the names and other texts in the fields, at any depth."""
         return [text for text in self.find_values(str) if not isinstance(text, Enum)]
 
-    def find_values(self, value_type: type[ValueT]) -> Iterator[ValueT]:
+    def find_values[ValueT](self, value_type: type[ValueT]) -> Iterator[ValueT]:
         """Yield the values of a type in the fields, at any depth."""
         return _find_values(self, value_type)
 
-    def replace_values(self, value_type: type[ValueT], change: Callable[[ValueT], ValueT]) -> Self:
+    def replace_values[ValueT](self, value_type: type[ValueT], change: Callable[[ValueT], ValueT]) -> Self:
         """Return a copy in which each value of a type is changed, at any depth."""
         changed: Self = _replace_values(self, value_type, change)
         return changed
@@ -74,7 +71,7 @@ STATEMENT_TYPES: dict[str, type[Statement]] = {}
 
 
 @dataclass_transform(frozen_default=True)
-def statement(code: str) -> Callable[[type[StatementT]], type[StatementT]]:
+def statement[StatementT: Statement](code: str) -> Callable[[type[StatementT]], type[StatementT]]:
     """Make a class a frozen dataclass, and register it under a code.
 
     Programs and other sites read codes and fields. So neither is renamed once released, and a new field has a default.

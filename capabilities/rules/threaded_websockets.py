@@ -13,14 +13,13 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from websockets.client import ClientProtocol
 from websockets.sync.client import ClientConnection
 
 # The other thread may consume the very bytes for which one waits, so no wait is endless.
 RECHECK_S: Final = 1.0
-Result = TypeVar("Result")
 
 
 class ThreadSafeConnection(ClientConnection):
@@ -69,7 +68,7 @@ class _LockedTlsSocket:
     def _compute_deadline(self) -> float:
         return math.inf if self._timeout_s is None else time.monotonic() + self._timeout_s
 
-    def _run_when_ready(self, operation: Callable[[], Result], deadline: float) -> Result:
+    def _run_when_ready[Result](self, operation: Callable[[], Result], deadline: float) -> Result:
         while True:
             try:
                 with self._lock:

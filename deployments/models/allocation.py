@@ -1,6 +1,7 @@
 """Allocations, their attempts, their resource samples, and the tombstones of deleted ones."""
 
 from datetime import datetime
+from typing import TypeAlias
 
 from django.db import models
 from django.db.models import F, Q
@@ -112,7 +113,7 @@ class Allocation(Recorded):
         "desired_reason": "desired_why",
     }
 
-    type Status = states.AllocationStatus
+    Status: TypeAlias = states.AllocationStatus  # noqa: UP040 - code uses its members
 
     id = models.CharField(
         "ID",

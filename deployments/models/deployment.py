@@ -1,7 +1,7 @@
 """The models of deployments and their timelines."""
 
 from datetime import UTC, datetime
-from typing import Any
+from typing import Any, TypeAlias
 
 from django.db import models
 from django.utils import timezone
@@ -76,7 +76,7 @@ class Deployment(StatedReason, Recorded):
         "first_checkpoints",
     )
 
-    type Status = states.Status
+    Status: TypeAlias = states.Status  # noqa: UP040 - code uses its members
 
     id = models.CharField(
         "ID",

@@ -1,6 +1,7 @@
 """Fair-share groups of the queue, and schedules with their runs."""
 
 import secrets
+from typing import TypeAlias
 
 from django.db import models
 from django.utils import timezone
@@ -262,7 +263,7 @@ class ScheduleRun(StatedReason):
     deployment. A refused start of a service is tried again while its hours last.
     """
 
-    type State = RunState
+    State: TypeAlias = RunState  # noqa: UP040 - code uses its members
 
     schedule = models.ForeignKey(
         Schedule,

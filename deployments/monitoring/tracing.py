@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import timedelta
 from functools import partial, wraps
-from typing import TypeVar
 
 from django.db.models import Model, QuerySet
 from django.db.models.signals import post_save
@@ -18,9 +17,6 @@ from capabilities.config.numbers import NUMBERS
 from deployments.models import Allocation, Deployment
 from node.logger.rules.context import FOLLOWERS, bind_log_ids
 from node.logger.rules.spans import TRACES, set_span_attributes
-
-Key = TypeVar("Key")
-Result = TypeVar("Result")
 
 
 @contextmanager
@@ -45,7 +41,9 @@ def trace_deployment(name: str, key: object, model: type[Model] = Deployment) ->
         yield
 
 
-def trace_deployment_task(model: type[Model]) -> Callable[[Callable[[Key], Result]], Callable[[Key], Result]]:
+def trace_deployment_task[Result, Key](
+    model: type[Model],
+) -> Callable[[Callable[[Key], Result]], Callable[[Key], Result]]:
     """Run a task in a deployment's trace. Its argument is the key of a row of `model`, as for `following`."""
 
     def decorate(work: Callable[[Key], Result]) -> Callable[[Key], Result]:

@@ -4,10 +4,6 @@ from importlib import import_module
 
 from django.apps import AppConfig
 
-lazy from dmsweb.accounts.mail import load_current_mail_sender
-lazy from node.actors.registry import load_behaviors
-lazy from node.outside import OUTSIDE
-
 
 class AccountsConfig(AppConfig):
     """People and their logins."""
@@ -19,6 +15,10 @@ class AccountsConfig(AppConfig):
 
     def ready(self) -> None:
         """Register the behaviors about people, the sender of mail, and the receivers of django-allauth's signals."""
+        from dmsweb.accounts.mail import load_current_mail_sender
+        from node.actors.registry import load_behaviors
+        from node.outside import OUTSIDE
+
         OUTSIDE.mail_sender = load_current_mail_sender
         load_behaviors("dmsweb.accounts")
         import_module("dmsweb.accounts.login.audit")

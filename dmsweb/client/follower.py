@@ -338,7 +338,7 @@ class DeploymentFollower:
         self._check_at = math.inf
         # The status is read first, so that the instances of a deployment that has ended are final.
         deployment: DeploymentSummary = self._session.get(
-            f"/deployments/{self._id}/", fields=",".join(DeploymentSummary.__annotations__)
+            f"/deployments/{self._id}/", fields=",".join(sorted(DeploymentSummary.__required_keys__))
         )
         rows = fetch_instances(self._session, self._id, replaced=True)
         instances = [row for row in rows if row.get("current", True) or not row.get("spare")]

@@ -2,10 +2,6 @@
 
 from django.apps import AppConfig
 
-lazy from dmsweb.setup.shared import describe_shared_addresses
-lazy from node.actors.registry import load_behaviors
-lazy from node.outside import OUTSIDE
-
 
 class PagesConfig(AppConfig):
     """The pages that belong to no other app."""
@@ -16,6 +12,9 @@ class PagesConfig(AppConfig):
     def ready(self) -> None:
         """Load the Celery application, so that every thread publishes through it. Register the rest of `dmsweb`."""
         import dmsweb.celery  # noqa: F401
+        from dmsweb.setup.shared import describe_shared_addresses
+        from node.actors.registry import load_behaviors
+        from node.outside import OUTSIDE
 
         load_behaviors("dmsweb.site")
         OUTSIDE.shared = describe_shared_addresses

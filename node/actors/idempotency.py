@@ -18,7 +18,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from http import HTTPStatus
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from django.db import transaction
@@ -38,13 +38,12 @@ from node.actors.rules.message import Message
 POLL_S: Final = 0.1
 # Builds a behavior's response from its request and the id of the work that it has affected.
 Recovery = Callable[[Any, str], Message]
-AnyRecovery = TypeVar("AnyRecovery", bound=Recovery)
 RECOVERIES: Final[dict[str, Recovery]] = {}
 # The row of the running request, until its work is recorded.
 _pending_row: ContextVar[IdempotentRequest | None] = ContextVar("idempotent_request", default=None)
 
 
-def recovers(path: str) -> Callable[[AnyRecovery], AnyRecovery]:
+def recovers[AnyRecovery: Recovery](path: str) -> Callable[[AnyRecovery], AnyRecovery]:
     """Declare how the behavior `path` answers a repeat after a crash. Its handler must reach `record_affected_work`."""
 
     def declare(recovery: AnyRecovery) -> AnyRecovery:

@@ -1,7 +1,7 @@
 """Fields and serializers that several REST resources share."""
 
 from collections.abc import Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from django.db.models import Model
 from rest_framework import serializers, viewsets
@@ -16,10 +16,9 @@ NAME_LOOKUP: Final = "[^/]+(?:/[^/]+)*"
 STATE_HELP: Final = (
     "The word that pages show, such as Waiting. It is for people, and a release may change it."
 )
-Row = TypeVar("Row", bound=Model)
 
 
-class OpenChoicesSerializer(serializers.ModelSerializer[Row]):
+class OpenChoicesSerializer[Row: Model](serializers.ModelSerializer[Row]):
     """A model serializer that presents each `OpenChoiceField` as plain text, where DRF would declare an enum."""
 
     def build_standard_field(self, field_name: str, model_field: Any) -> Any:
@@ -53,7 +52,7 @@ def select_fields[Row: Model](serializer: serializers.Serializer[Row], names: st
         del serializer.fields[name]
 
 
-class MessageViewSet(viewsets.ReadOnlyModelViewSet[Row]):
+class MessageViewSet[Row: Model](viewsets.ReadOnlyModelViewSet[Row]):
     """A resource whose serializer reads the messages of its behaviors, so it cannot show more than those."""
 
     def build_messages(self, rows: list[Row]) -> Sequence[Message]:

@@ -5,16 +5,16 @@ A serializer names the types of its JSON columns in `shapes`, and puts `@shaped`
 
 from collections.abc import Callable
 from inspect import getdoc
-from typing import TypeVar, get_type_hints
+from typing import get_type_hints
 
 from drf_spectacular.utils import extend_schema_field
 
 from node.actors.rules.shapes import build_annotation_schema
 
-_Method = TypeVar("_Method", bound=Callable[..., object])
 
-
-def schema_from_return_type[Method: Callable[..., object]](method: _Method) -> _Method:
+def schema_from_return_type[Method: Callable[..., object]](
+    method: Method,
+) -> Method:
     """Describe the member of a `SerializerMethodField` by the return type and the docstring of its method."""
     schema = build_annotation_schema(get_type_hints(method)["return"]) | {"description": getdoc(method)}
     return extend_schema_field(schema)(method)

@@ -1,13 +1,11 @@
 """Chooses by the run's seed which of several similar, slow cases a release runs. A soak runs them all."""
 
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
 from tests.support.examples import get_search_seed
-
-Test = TypeVar("Test", bound=Callable[..., Any])
 
 
 def choose_cases[Case](cases: Sequence[Case], count: int) -> list[Case]:
@@ -27,7 +25,9 @@ def rotate(cases: Sequence[Any], count: int, *, others: pytest.MarkDecorator) ->
     ]
 
 
-def take_turns(position: int, count: int, *, others: pytest.MarkDecorator) -> Callable[[Test], Test]:
+def take_turns[Test: Callable[..., Any]](
+    position: int, count: int, *, others: pytest.MarkDecorator
+) -> Callable[[Test], Test]:
     """Return the decorator for one of `count` similar tests. It gives the marker `others` to all but the chosen one."""
     if position in choose_cases(range(count), 1):
         return lambda test: test

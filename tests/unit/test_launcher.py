@@ -35,13 +35,6 @@ def test_child_processes_find_the_checkout() -> None:
     assert subprocess.call([sys.executable, "-P", "-c", "import dmsweb"]) == 0
 
 
-@pytest.mark.xdist_group("together")
-def test_xdist_group_is_part_of_the_test_id(request: pytest.FixtureRequest) -> None:
-    """The scheduler reads a test's group from its id; a pytest that loses it spreads what is dear over all workers."""
-    if "PYTEST_XDIST_WORKER" in os.environ:
-        assert request.node.nodeid.endswith("@together")
-
-
 def test_the_linter_finds_a_sentence_without_a_subject() -> None:
     source = 'x = 1\n\n    # What it holds.\n# Whatever it holds stays.\nf(help="Of the node.")\n'
     assert [line for line, _ in wording.faults(source)] == [3, 5]

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from docker.errors import ImageNotFound
 
@@ -16,7 +16,6 @@ from workers.executors.docker.engine import Engine
 from workers.images import base
 from workers.images.base_files import BaseImageLayer, list_shared_libraries
 
-Result = TypeVar("Result")
 # Programs for administrators are not on an ordinary user's PATH.
 SBIN_FOLDERS: Final = ("/usr/local/sbin", "/usr/sbin", "/sbin")
 
@@ -61,7 +60,7 @@ class ProgramImage:
                 engine.client(), self.reference, self.build_layer(), timeout_s=NUMBERS.docker_timeout_s
             )
 
-    def run_with_image(self, engine: Engine, lock: Path, work: Callable[[], Result]) -> Result:
+    def run_with_image[Result](self, engine: Engine, lock: Path, work: Callable[[], Result]) -> Result:
         """Do something that creates a container of the image, and build the image if it is missing."""
         with suppress(ImageNotFound):
             return work()

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from django.db import DatabaseError
 
@@ -21,7 +21,6 @@ from workers.iroh.splice import forward_to_web_process
 lazy from workers.iroh.binding import Endpoint, Stream
 
 logger = logging.getLogger(__name__)
-Result = TypeVar("Result")
 # A change is announced with `reload`. This check only catches an announcement that was lost.
 RELOAD_S: Final = 60.0
 CLOSE_S: Final = 2.0
@@ -176,5 +175,5 @@ class EndpointRunner:
 
         self._site_thread.submit(notify_or_log)
 
-    async def _call_site(self, work: Callable[[], Result]) -> Result:
+    async def _call_site[Result](self, work: Callable[[], Result]) -> Result:
         return await asyncio.get_running_loop().run_in_executor(self._site_thread, work)

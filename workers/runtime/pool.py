@@ -10,7 +10,7 @@ import threading
 from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, Final, ParamSpec
+from typing import Any, Final
 
 from celery import current_task
 from celery.signals import celeryd_after_setup, task_postrun
@@ -21,7 +21,6 @@ from capabilities.rules.supplies import Holder, Holdings, compute_holder_limit
 from node.wake import enqueue_now
 from workers.runtime.task_locks import is_sent_by_beat
 
-P = ParamSpec("P")
 SPARE_THREADS: Final = 2
 # `holder` reads the database. A thousand messages at once must not open more connections than PostgreSQL accepts.
 LOOKUPS: Final = threading.Semaphore(4)
@@ -39,7 +38,7 @@ class Lane:
     limit: int
     urgent: bool = False
 
-    def __call__(
+    def __call__[**P](
         self, holder: Callable[..., Holder] = lambda *_: ()
     ) -> Callable[[Callable[P, None]], Callable[P, None]]:
         """Decorate the function of a task. `holder` gets its arguments, and says whose room in the lane it takes."""

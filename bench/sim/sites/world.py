@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from enum import Enum, auto
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 from uuid import UUID
 
 from bench.sim.links import WORLD
@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from bench.sim.sites.deployment import Deployment
 
 BEGIN = datetime(2030, 1, 1, tzinfo=UTC)
-Answer = TypeVar("Answer")
 
 
 @dataclass(eq=False)
@@ -154,7 +153,7 @@ class World:
     def stopped(self, deployment: Deployment, instance: Instance) -> None:
         """Note that an execution has ended."""
 
-    def ask(
+    def ask[Answer](
         self,
         sender: Site,
         receiver: Site,

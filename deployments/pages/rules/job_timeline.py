@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from capabilities.rules.statements import Statement
-from deployments.pages.rules.repetitions import Event, drop_repeated_events
+from deployments.pages.rules.repetitions import TimelineEvent, drop_repeated_events
 from deployments.rules.failures import WRITTEN_OFF, Cause
 from deployments.statements import absences, attempts, pauses, placement, replacement, requests, status
 from deployments.statements.failures import EndCause, EndedWithAgreement
@@ -31,7 +31,7 @@ _INNER_STEPS: Final = (
 _ALREADY_ENDED: Final = (Cause.STOPPED_THERE, *WRITTEN_OFF)
 
 
-def describe_job_events(events: Iterable[Event]) -> dict[Event, str]:
+def describe_job_events[Event: TimelineEvent](events: Iterable[Event]) -> dict[Event, str]:
     """Return the events that say something new, oldest first, each with its sentence."""
     sentences: dict[Event, str] = {}
     previous = ""

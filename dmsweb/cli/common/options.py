@@ -2,14 +2,12 @@
 
 import math
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
 from capabilities.rules.times import parse_span_seconds
 lazy from node.machine.rules.quantities import parse_bytes
-
-Command = TypeVar("Command", bound=Callable[..., Any])
 
 
 class FiniteNumber(click.ParamType[float]):
@@ -60,7 +58,7 @@ queue_option = click.option(
 )
 
 
-def make_wait_timeout_option(default_s: float) -> Callable[[Command], Command]:
+def make_wait_timeout_option[Command: Callable[..., Any]](default_s: float) -> Callable[[Command], Command]:
     """Return the option --timeout of a verb that waits for a start."""
     return click.option(
         "--timeout",

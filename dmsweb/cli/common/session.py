@@ -23,7 +23,6 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.impact import run_confirmed
-from dmsweb.cli.common.options import Command
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.common.server_only import require_server
 from dmsweb.cli.help.table import spell_command
@@ -59,7 +58,7 @@ class Session(SiteSession):
     project: Callable[[], str] | None = None
     # --yes: nobody is asked before a command that affects waiting work or deletes data.
     yes: bool = False
-    _client: Transport | None = None
+    _client: "Transport | None" = None  # noqa: UP037 - a dataclass would load the lazy import
     _decoders: dict[str, codecs.IncrementalDecoder] = field(default_factory=dict)
 
     @property
@@ -180,7 +179,7 @@ def _record_yes(ctx: click.Context, option: click.Parameter, value: bool) -> Non
     ctx.ensure_object(Session).yes |= value
 
 
-def make_yes_option(help: str) -> Callable[[Command], Command]:
+def make_yes_option[Command: Callable[..., Any]](help: str) -> Callable[[Command], Command]:
     """Return --yes for a command whose help shows it."""
     return click.option("--yes", is_flag=True, expose_value=False, callback=_record_yes, help=help)
 

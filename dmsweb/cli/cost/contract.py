@@ -21,7 +21,7 @@ from deployments.billing.cost.rules.terms import (
     TimeUnit,
 )
 from dmsweb.cli.common.behavior_commands import Cells, call_and_print_table
-from dmsweb.cli.common.options import Command, Seconds
+from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import Output, format_timestamp
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.cli.common.text_files import TEXT_FILE, read_text
@@ -34,7 +34,7 @@ contract = create_command_group("contract", help="Propose, accept, list or end c
 contract_argument = click.argument("key", metavar="ID")
 
 
-def _fee_option(name: str, text: str) -> Callable[[Command], Command]:
+def _fee_option[Command: Callable[..., Any]](name: str, text: str) -> Callable[[Command], Command]:
     def validate_fee(_context: click.Context, _option: click.Parameter, amount: str) -> str:
         if amount and not re.fullmatch(FEE_PATTERN, amount):
             raise click.BadParameter("write a number with a point and at most 8 decimals, such as 0.05")

@@ -3,6 +3,7 @@
 import os
 import sys
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
@@ -10,7 +11,6 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common.options import Command
 from dmsweb.cli.common.output import EXIT_FAILED, Output, build_table
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.cli.common.text_files import TEXT_FILE, read_text
@@ -31,7 +31,7 @@ backups = create_command_group(
 detach_option = click.option("--detach", "-d", is_flag=True, help="Do not wait for its end.")
 
 
-def backup_credential_options(command: Command) -> Command:
+def backup_credential_options[Command: Callable[..., Any]](command: Command) -> Command:
     """Give a verb the options that `read_backup_credentials` takes."""
     for option in (
         click.option(

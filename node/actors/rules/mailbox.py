@@ -4,13 +4,12 @@ import queue
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any
 
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.supplies import Holder, Holdings
 from node.workers.stopping import Interrupted
 
-Result = TypeVar("Result")
 IDLE_S = 10.0
 
 
@@ -56,7 +55,7 @@ class Mailbox:
         """The number of waiting messages."""
         return self._waiting.qsize()
 
-    def put(self, work: Callable[[], Result], sender: Holder = ()) -> Future[Result]:
+    def put[Result](self, work: Callable[[], Result], sender: Holder = ()) -> Future[Result]:
         """Queue `work` within the sender's part; return its future, or Refusal `mailbox_full` / `mailbox_closed`."""
         future: Future[Result] = Future()
         with self._lock:

@@ -6,7 +6,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar, copy_context
 from functools import wraps
 from types import MappingProxyType
-from typing import Final, ParamSpec, TypeVar
+from typing import Final
 
 IDS: Final = ("request", "deployment", "allocation", "trace")
 REQUEST_ID: Final = re.compile(r"[A-Za-z0-9._:-]{1,64}")
@@ -14,9 +14,6 @@ _NOTHING: Final[Mapping[str, str]] = MappingProxyType({})
 _bound: ContextVar[Mapping[str, str]] = ContextVar("dms_log_ids", default=_NOTHING)
 # For a name of `about`: what continues the trace of such a thing, given a span's name and the thing's key.
 FOLLOWERS: Final[dict[str, Callable[[str, str], AbstractContextManager[None]]]] = {}
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 
 def get_log_ids() -> Mapping[str, str]:
@@ -42,7 +39,7 @@ def bind_log_ids(**ids: str) -> Iterator[None]:
         _bound.reset(token)
 
 
-def with_log_id(name: str) -> Callable[[Callable[P, R]], Callable[P, R]]:
+def with_log_id[**P, R](name: str) -> Callable[[Callable[P, R]], Callable[P, R]]:
     """Bind a function's first argument, a key, under `name` while it runs, and continue the trace of that thing."""
 
     def decorate(function: Callable[P, R]) -> Callable[P, R]:

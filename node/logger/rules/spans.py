@@ -46,7 +46,7 @@ SpanKindName = Literal["INTERNAL", "CLIENT", "SERVER", "CONSUMER"]
 class _OpenSpan:
     """A span that has begun, with the id of its trace and its parent in this process."""
 
-    span: Span
+    span: "Span"  # noqa: UP037 - a dataclass would load the lazy import
     trace: str
     outer: _OpenSpan | None
     kept: bool = False

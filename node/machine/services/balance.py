@@ -208,7 +208,7 @@ def _sum_stored_bytes(nodes: Sequence[Node]) -> list[tuple[tuple[int, int], int,
         )
     )
     # Every bid and many pages read this, so it is one query.
-    sizes = {(node_id, kind): size for node_id, kind, size in volumes.union(*others, all=True)}
+    sizes = {(node_id, kind): size for node_id, kind, size in volumes.union(*others, all=True).order_by()}
     return [
         (
             in_images,

@@ -16,7 +16,6 @@ from capabilities.models import Identity
 from deployments.access.exec import services as execs
 from deployments.access.worker_interfaces import WORKER_INTERFACES
 from dmsweb.cli.main import run
-from dmsweb.database import schema
 from dmsweb.sockets import terminal as door_of_sockets
 from node.models import Onboarding
 from node.outside import OUTSIDE
@@ -51,7 +50,7 @@ def command(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str])
     """Run a command on the test's database and return the document that it prints; `code` is how it ends."""
     monkeypatch.setenv("DMS_HOME", str(settings.DMS_HOME.root))
     # The test's database is migrated; a home of its own is another test's matter (tests/e2e/test_cap_cli.py).
-    monkeypatch.setattr(schema, "is_schema_current", lambda: True)
+    monkeypatch.setattr("dmsweb.cli.accounts.user.is_schema_current", lambda: True)
 
     def run_json(*words: str, code: int = 0) -> Any:
         capsys.readouterr()

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path, PurePosixPath
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from deployments.spec.formats.bundle import iter_chunk_sizes
 from deployments.spec.formats.entries import FOLDER, ROOT, BundleEntry
@@ -21,13 +21,11 @@ from workers.storage.files.store import BundleStore
 from workers.storage.files.trees import resolve_entry_owner, stream_bundle_archive
 from workers.storage.results.restoring import is_at_or_below
 
-Result = TypeVar("Result")
-
 
 class ChunkFetcher(Protocol):
     """Gets the chunks that a function finds missing or damaged, and calls it again."""
 
-    def __call__(self, use: Callable[[], Result], /) -> Result:
+    def __call__[Result](self, use: Callable[[], Result], /) -> Result:
         """Return the result of the function. Raise ExecutorError."""
 
 

@@ -4,14 +4,13 @@ import functools
 import time
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 
 from pydantic import TypeAdapter, ValidationError
 
 from workers.storage.browse.tree import CHUNK_BYTES, FileOperationError
 from workers.storage.transfer.frames import ALIVE, Frame, encode_transfer_frame, read_transfer_frame
 
-T = TypeVar("T")
 # A further node ends its program if nobody reads from it for some seconds.
 KEEPALIVE_S: Final = 3.0
 MESSAGE_MAX_CHARS: Final = 300
@@ -53,11 +52,11 @@ class TransferEndpoint:
         """Wait until the program runs. Both may start at the same time."""
         self.hello = self.read_response(EndpointGreeting)[0]
 
-    def call(self, kind: type[T], *request: Any, body: bytes = b"") -> tuple[T, bytes]:
+    def call[T](self, kind: type[T], *request: Any, body: bytes = b"") -> tuple[T, bytes]:
         """Send a request, and return its answer."""
         return self.start_call(kind, *request, body=body)()
 
-    def start_call(self, kind: type[T], *request: Any, body: bytes = b"") -> Callable[[], tuple[T, bytes]]:
+    def start_call[T](self, kind: type[T], *request: Any, body: bytes = b"") -> Callable[[], tuple[T, bytes]]:
         """Send a request, and return a function that waits for its answer.
 
         More may be asked meanwhile only if the link reads while it writes. Else both sides could wait for room.
@@ -81,7 +80,7 @@ class TransferEndpoint:
             self._on_wait()
         self._pending_count, self._busy = self._pending_count + 1, False
 
-    def read_response(self, kind: type[T]) -> tuple[T, bytes]:
+    def read_response[T](self, kind: type[T]) -> tuple[T, bytes]:
         """Return the next answer, which must be of this type, and its body.
 
         Raise FileOperationError if the program has failed.

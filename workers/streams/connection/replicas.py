@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
-from typing import Final, TypeVar
+from typing import Final
 
 from capabilities.config.numbers import NUMBERS
 from deployments.access.open.routes import RouteReplica, ServiceRoute, resolve_service_route
@@ -25,7 +25,6 @@ from deployments.operations.sleep.services import wake_sleeping_deployment
 from workers.streams.connection.source import Connected, Factory
 from workers.streams.connection.threads import run_in_connection_thread
 
-T = TypeVar("T")
 WaitForDisconnect = Callable[[], Awaitable[None]]
 UPDATING: Final = "being_updated"
 RETRY_S: Final = 0.1
@@ -132,7 +131,7 @@ class ReplicaConnector:
         self._repeated = False
         self._started_at = time.monotonic()
 
-    async def open(
+    async def open[T](
         self, connect: Callable[[RouteReplica], Awaitable[T]], disconnected: WaitForDisconnect | None = None
     ) -> T:
         """Return what `connect` makes of the first copy that answers. Raise OpenFailedError or Refusal if none does.
@@ -169,7 +168,7 @@ class ReplicaConnector:
             self._counted = ""
             self.port.request_ended.set()
 
-    async def _hold(
+    async def _hold[T](
         self,
         connect: Callable[[RouteReplica], Awaitable[T]],
         since: float,
@@ -195,7 +194,7 @@ class ReplicaConnector:
             )
         raise OpenFailedError(UPDATING, f"{port.name} is being updated, and does not answer yet")
 
-    async def _spread(
+    async def _spread[T](
         self, connect: Callable[[RouteReplica], Awaitable[T]], disconnected: WaitForDisconnect | None
     ) -> T | None:
         """Connect to a replica that has less than its share. Return None if any replica will have to do."""
@@ -250,7 +249,7 @@ class ReplicaConnector:
             self._repeated = True
         return route.changing or any(replica.key not in self._tried for replica in route.copies)
 
-    async def _retry_until_ready(
+    async def _retry_until_ready[T](
         self, connect: Callable[[RouteReplica], Awaitable[T]], since: float
     ) -> T | None:
         """Try until a copy answers. Return None if one has answered somebody else, or if the change is over."""
@@ -268,7 +267,9 @@ class ReplicaConnector:
             self._error = None
         return None
 
-    async def _try_replicas(self, connect: Callable[[RouteReplica], Awaitable[T]], age_s: float) -> T | None:
+    async def _try_replicas[T](
+        self, connect: Callable[[RouteReplica], Awaitable[T]], age_s: float
+    ) -> T | None:
         """Try the copies that have not been tried, in the visitor's order."""
         self.route = await self.port.load_route(age_s=age_s)
         for replica in sorted(self.route.copies, key=self._rank):
@@ -279,7 +280,7 @@ class ReplicaConnector:
                 return connection
         return None
 
-    async def _connect(
+    async def _connect[T](
         self, connect: Callable[[RouteReplica], Awaitable[T]], replica: RouteReplica
     ) -> T | None:
         """Try one copy, and note the outcome."""

@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Final, TypeVar
+from typing import Final
 
 from django.db import transaction
 from django.db.models import Case, F, Value, When
@@ -62,7 +62,6 @@ from deployments.statements.attempts import (
 from deployments.statements.failures import build_end_cause
 from node.machine.services.ledger import allocate_reservations, release_reservations
 
-ReportT = TypeVar("ReportT", bound=InstanceReport)
 EXPOSED_MAX: Final = 30  # ports; some images name a whole range
 # After a request to stop, an end with one of these causes is not a failure.
 CLEAN_STOP_CAUSES: Final = frozenset(
@@ -93,7 +92,7 @@ def store_instance_reports(reports: Sequence[InstanceReport]) -> list[ReportRece
         rows = _lock_reported_instances(reports)
         fits = [report.key in rows and _is_applicable(report, rows[report.key]) for report in reports]
 
-        def select_reports(kind: type[ReportT]) -> list[tuple[Allocation, ReportT]]:
+        def select_reports[ReportT: InstanceReport](kind: type[ReportT]) -> list[tuple[Allocation, ReportT]]:
             fitting = (report for report, applies in zip(reports, fits, strict=True) if applies)
             return [(rows[report.key], report) for report in fitting if isinstance(report, kind)]
 

@@ -6,7 +6,6 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from functools import partial
-from typing import TypeVar
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
@@ -23,7 +22,6 @@ from dmsweb.client.waiting import retry_during_outage
 from workers.storage.browse.tree import FileOperationError
 
 PAUSE_S = 0.5
-Result = TypeVar("Result")
 
 
 class ResultsDownloader:
@@ -154,7 +152,7 @@ class ResultsDownloader:
         except Refusal as refusal:
             return refusal.code != "no_results"
 
-    def _retry(self, request: Callable[[], Result]) -> Result:
+    def _retry[Result](self, request: Callable[[], Result]) -> Result:
         if self._deadline is None:
             return retry_while_unreachable(request)
         return retry_during_outage(self._session, request, self._deadline)

@@ -15,7 +15,6 @@ from dmsweb.cli.common.command_line import get_split_arguments
 from dmsweb.cli.common.listing import fit_rows_to_width
 from dmsweb.cli.common.output import EXIT_TIMED_OUT
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment import terminal
 from dmsweb.cli.deployment.execute import EXEC
 from dmsweb.cli.main import run
 from dmsweb.cli.run.run import run as run_verb
@@ -101,7 +100,7 @@ def asked(people: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: Any) -> list[d
     monkeypatch.setenv("DMS_HOME", str(tmp_path))
     monkeypatch.setattr(Session, "get", get)
     monkeypatch.setattr(Session, "call", call)
-    monkeypatch.setattr(terminal, "run_exec_session", lambda *_: 0)
+    monkeypatch.setattr("dmsweb.cli.run.watch.run_exec_session", lambda *_: 0)
     return requests
 
 

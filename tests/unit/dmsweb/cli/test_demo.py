@@ -9,7 +9,7 @@ import pytest
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.launch import demo, up
+from dmsweb.cli.launch import demo
 from dmsweb.cli.launch.demo import DOCKER_FOR_USER, _choose_executor
 from dmsweb.cli.main import run
 from workers.executors.docker.engine import INSTALL_HINT
@@ -55,8 +55,8 @@ def fake_site(monkeypatch, tmp_path):
     monkeypatch.setenv("DMS_PORT", "0")
     monkeypatch.setattr(Session, "call", call)
     monkeypatch.setattr(Session, "deployment", lambda *_: {"status": site.status})
-    monkeypatch.setattr(up, "start_site_and_wait", lambda *_, detach: (None, {}))
-    monkeypatch.setattr(up, "abort_start", lambda _: site.events.append("stop site"))
+    monkeypatch.setattr(demo, "start_site_and_wait", lambda *_, detach: (None, {}))
+    monkeypatch.setattr(demo, "abort_start", lambda _: site.events.append("stop site"))
     monkeypatch.setattr(demo, "wait_for_deployment", wait_for)
     monkeypatch.setattr(demo, "_wait_for_node", lambda _: {"executors": executors})
     monkeypatch.setattr(demo, "_create_login_link", lambda _: "LINK")

@@ -153,7 +153,8 @@ def test_figures_given_to_tqdm_are_read_back(seed: int) -> None:
         assert bar is not None, line
         assert (bar.description, bar.postfix, bar.unit) == (description, postfix, unit.strip()), line
         assert bar.elapsed_s == elapsed_s
-        assert (bar.done, bar.total, bar.rate_per_s) == pytest.approx((done, total, rate), rel=0.01), line
+        assert (bar.done, bar.rate_per_s) == pytest.approx((done, rate), rel=0.01), line
+        assert bar.total == (pytest.approx(total, rel=0.01) if total else None), line
         assert bar.remaining_s == (pytest.approx((total - done) / rate, abs=1) if total else None)
         assert load_progress_bar(dump_progress_bar(bar)) == bar
 
