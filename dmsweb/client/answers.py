@@ -10,3 +10,10 @@ def _unchanged(method: object) -> object:
 
 # For mypy, a function with one of these decorators returns the answer of its path, if that is a literal or `Final`.
 of_call = of_helper = of_whole = of_get = of_pages = _unchanged
+
+
+def __getattr__(name: str) -> type:
+    """Stand in for an answer's type when a program reads an annotation, as `inspect.signature` does."""
+    if not name[0].isupper():
+        raise AttributeError(name)
+    return dict
