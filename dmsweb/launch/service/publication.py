@@ -45,7 +45,7 @@ TRUSTED = places.SETTINGS.with_name("release.signer")
 
 
 def get_platform_tag() -> str:
-    """Return what the compiled packages of a release need, such as `cpython-311-x86_64-linux-gnu`."""
+    """Return what the compiled packages of a release need, such as `cpython-315-x86_64-linux-gnu`."""
     return str(sysconfig.get_config_var("SOABI"))
 
 
@@ -141,7 +141,7 @@ def _ensure_signing_key() -> PrivateKey:
 def _build_signed_text(name: str, platform_tag: str, file: IO[bytes]) -> bytes:
     """Return the text that is signed for the release in `file`, and rewind the file."""
     file.seek(0)
-    digest = hashlib.file_digest(file, "sha256").hexdigest()  # type: ignore[arg-type]
+    digest = hashlib.file_digest(file, "sha256").hexdigest()  # type: ignore[call-overload]
     file.seek(0)
     return f"dms:release:{name}:{platform_tag}:{digest}".encode()
 

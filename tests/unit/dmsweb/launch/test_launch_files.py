@@ -84,7 +84,7 @@ def test_an_environment_is_brought_up_to_date_when_the_lock_changed(
     venv.create(folder, with_pip=False)
     installed: list[str] = []
     monkeypatch.setattr(
-        environment, "_install", lambda folder, checkout, lock: installed.append(lock.read_text())
+        environment, "_install", lambda folder, checkout, lock, options: installed.append(lock.read_text())
     )
     lock = tmp_path / "requirements.txt"
     for text in ("a==1", "a==1", "a==2"):
@@ -96,6 +96,24 @@ def test_an_environment_is_brought_up_to_date_when_the_lock_changed(
     monkeypatch.setattr(environment, "_create_venv", made.append)
     environment.ensure_requirements(folder, tmp_path, "requirements.txt")
     assert made == [folder]
+
+
+def test_environment_of_an_older_python_is_created_anew(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    folder = tmp_path / ".venv"
+    (folder / "lib/python3.11/site-packages").mkdir(parents=True)
+    (folder / "bin").mkdir()
+    (folder / "bin/python").touch(0o755)
+    (folder / "pyvenv.cfg").write_text("version = 3.11.2\n")
+    (tmp_path / "requirements.txt").write_text("a==1")
+    monkeypatch.setattr(environment, "_install", lambda *_: None)
+    python = environment.ensure_interpreter(tmp_path)
+    assert (
+        subprocess.check_output([python, "-c", "import sys; print(sys.version, end='')"], text=True)
+        == sys.version
+    )
+    assert not (folder / "lib/python3.11").exists()
 
 
 def test_unwritable_environment_raises_a_setup_error(tmp_path: Path) -> None:
@@ -112,4 +130,7 @@ def test_old_python_exits_with_the_required_version() -> None:
         [sys.executable, "-c", code], capture_output=True, text=True, env={"PATH": "/nowhere"}
     )
     assert done.returncode == 1
-    assert done.stderr == "dms needs Python 3.11 or newer; this is 3.9.1. Install python3.11 or later.\n"
+    assert (
+        done.stderr
+        == "dms needs Python 3.15 or newer; this is 3.9.1. To get it, run: uv python install 3.15\n"
+    )

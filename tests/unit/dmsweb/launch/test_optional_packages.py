@@ -29,7 +29,7 @@ def tries(monkeypatch):
     reasons = ["installing the packages failed:\n  no gmp.h"]
     monkeypatch.setattr(p2p_packages, "ensure_requirements", ensure)
     monkeypatch.setattr(p2p_packages, "_list_missing_build_tools", list)
-    monkeypatch.setattr(p2p_packages, "get_venv_python_version", lambda _: (3, 13))
+    monkeypatch.setattr(p2p_packages, "_install_coincurve", lambda *_: None)
     monkeypatch.setattr(p2p_packages, "is_managed_environment", lambda: True)
     monkeypatch.setenv("DMS_P2P", "on")
     return seen, reasons
@@ -104,25 +104,20 @@ def test_doctor_explains_the_effect_and_fix_of_missing_libp2p(tries, checkout, m
     assert "libgmp-dev" in check.hint
 
 
-@pytest.mark.parametrize(
-    ("version", "reason", "irrelevant"),
-    [((3, 14), "coincurve", "gcc"), ((3, 13), "without gcc", "coincurve")],
-)
 def test_predictable_install_failure_is_reported_once_without_an_attempt(
-    tries, checkout, monkeypatch, capsys, version, reason, irrelevant
+    tries, checkout, monkeypatch, capsys
 ):
-    monkeypatch.setattr(p2p_packages, "get_venv_python_version", lambda _: version)
     monkeypatch.setattr(p2p_packages, "_list_missing_build_tools", lambda: ["gcc"])
     for _ in range(2):
-        assert reason in p2p_packages.ensure_installed(checkout / ".venv", checkout)
+        assert "without gcc" in p2p_packages.ensure_installed(checkout / ".venv", checkout)
     (line,) = capsys.readouterr().err.splitlines()
-    assert reason in line and "only HTTPS" in line and irrelevant not in line
+    assert "without gcc" in line and "only HTTPS" in line
     assert tries[0] == []
 
 
 def test_update_needs_no_compiler_once_fastecdsa_is_built(tries, checkout, monkeypatch):
     monkeypatch.setattr(p2p_packages, "_list_missing_build_tools", lambda: ["gcc"])
-    (checkout / ".venv/lib/python3.13/site-packages/fastecdsa").mkdir(parents=True)
+    (checkout / ".venv/lib/python3.15/site-packages/fastecdsa").mkdir(parents=True)
     tries[1].clear()
     assert p2p_packages.ensure_installed(checkout / ".venv", checkout) == ""
 
