@@ -42,6 +42,9 @@ OPTIONS = ("json", "home", "url", "token")
 HELP_OPTIONS = ["--help", "-h"]
 ALIASES = {"ls": "list", "rm": "delete", "inspect": "show"}
 
+# A dataclass loads a lazy import that a field names, even in quotes. It does not look into an alias.
+type _LazyTransport = Transport
+
 
 @dataclass(slots=True)
 class Session(SiteSession):
@@ -58,7 +61,7 @@ class Session(SiteSession):
     project: Callable[[], str] | None = None
     # --yes: nobody is asked before a command that affects waiting work or deletes data.
     yes: bool = False
-    _client: "Transport | None" = None  # noqa: UP037 - a dataclass would load the lazy import
+    _client: _LazyTransport | None = None
     _decoders: dict[str, codecs.IncrementalDecoder] = field(default_factory=dict)
 
     @property

@@ -40,13 +40,15 @@ SERVER_ERROR_STATUS: Final = 500
 VALUE_MAX: Final = 256
 TRACES_COUNTED: Final = 10_000
 SpanKindName = Literal["INTERNAL", "CLIENT", "SERVER", "CONSUMER"]
+# A dataclass loads a lazy import that a field names, even in quotes. It does not look into an alias.
+type _LazySpan = Span
 
 
 @dataclass(slots=True)
 class _OpenSpan:
     """A span that has begun, with the id of its trace and its parent in this process."""
 
-    span: "Span"  # noqa: UP037 - a dataclass would load the lazy import
+    span: _LazySpan
     trace: str
     outer: _OpenSpan | None
     kept: bool = False

@@ -40,10 +40,10 @@ def test_complete_backup_copy_replaces_the_earlier_one(folder, monkeypatch):
 
 
 def test_service_install_keeps_the_earlier_copy_until_the_new_one_is_complete(folder, monkeypatch):
-    monkeypatch.setattr("dmsweb.backup.databases.dump_databases", Mock(side_effect=OSError))
+    monkeypatch.setattr(site_data, "dump_databases", Mock(side_effect=OSError))
     with pytest.raises(OSError):
         site_data._save(str(folder))
     assert (folder / "dms.sqlite3").read_text() == "earlier"
-    monkeypatch.setattr("dmsweb.backup.databases.dump_databases", lambda into: (into / "new").touch())
+    monkeypatch.setattr(site_data, "dump_databases", lambda into: (into / "new").touch())
     site_data._save(str(folder))
     assert sorted(folder.parent.rglob("*")) == [folder, folder / "new"]
