@@ -132,8 +132,8 @@ def test_destination_and_actor_options_accept_a_machine_name(dms, machine):
     assert "no machine or site is called 'typo'" in dms("get events --actor typo", 1)
 
 
-def test_template_update_names_a_new_default(dms, machine, monkeypatch, tmp_path, settings):
-    monkeypatch.setattr(settings, "DMS_HOME", Home(tmp_path))
+def test_template_update_names_a_new_default(dms, machine, tmp_path, settings):
+    settings.DMS_HOME = Home(tmp_path)
     (folder := tmp_path / SITE_TEMPLATES_FOLDER).mkdir()
     text = "services: {db: {image: mine, environment: ['DATABASE=${DATABASE:-first}']}}"
     (folder / "shop.yaml").write_text(text)

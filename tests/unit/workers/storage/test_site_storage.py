@@ -55,10 +55,10 @@ KEYS = dict(zip(("access_key", "secret_key"), S3_KEYS.values(), strict=True))
 
 
 @pytest.fixture(autouse=True)
-def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, settings) -> Iterator[Path]:
     own = Home(tmp_path / "home")
     own.create()
-    monkeypatch.setattr(settings, "DMS_HOME", own)
+    settings.DMS_HOME = own
     monkeypatch.setitem(NUMBERS.__dict__, "home_min_free_bytes", 0)
     with suppress_wakeups():
         yield own.root
