@@ -32,7 +32,7 @@ NAME: Final = "dmsweb_client"
 BUNDLED: Final = "dmsweb/_bundled"
 DATA_FILES: Final = ("py.typed", "cli/help/entries.toml")
 BUNDLED_IMPORT: Final = re.compile(
-    rf"^( *from )((?:{'|'.join(INNER_PACKAGES)})(?:\.\w+)* import )".encode(), re.MULTILINE
+    rf"^( *(?:lazy )?from )((?:{'|'.join(INNER_PACKAGES)})(?:\.\w+)* import )".encode(), re.MULTILINE
 )
 
 
