@@ -1,21 +1,24 @@
 # The image of deploy/compose.yaml; docs/site/server.md is its manual.
-# BASE is a Debian with Python 3.11 to 3.13 and its module venv; for libp2p also its headers.
-ARG BASE=python:3.11-slim-bookworm
+# BASE is a Debian with Python 3.15 and its module venv; for libp2p also its headers.
+ARG BASE=python:3.15-slim-bookworm
 
-# The locked packages. LIBP2P=on adds those of the libp2p network, one of which is compiled.
+# The locked packages.
 FROM ${BASE} AS packages
 ENV PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1 PATH=/opt/dmsweb/bin:$PATH
 RUN python3 -m venv /opt/dmsweb
 WORKDIR /source
 COPY requirements.txt ./
 RUN pip install --require-hashes --no-deps -r requirements.txt
-COPY requirements/p2p.txt requirements/
+
+# LIBP2P=on adds those of the libp2p network, one of which is compiled.
+FROM packages AS network
 ARG LIBP2P=off
 RUN if [ "$LIBP2P" = on ]; then \
         apt-get update \
-     && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends gcc libc6-dev libgmp-dev \
-     && pip install --require-hashes --no-deps -r requirements/p2p.txt; \
+     && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends gcc libc6-dev libgmp-dev; \
     fi
+COPY . .
+RUN if [ "$LIBP2P" = on ]; then python3 -m dmsweb.launch.p2p_packages; fi
 
 # The product with its collected static files, apart from the packages: a change of the code repeats only this.
 FROM packages AS product
@@ -32,7 +35,7 @@ RUN apt-get update \
         busybox-static ca-certificates curl git libgmp10 postgresql-client openssh-client restic \
         dnsmasq-base iproute2 nftables wireguard-go wireguard-tools \
  && rm -rf /var/lib/apt/lists/*
-COPY --from=packages /opt/dmsweb /opt/dmsweb
+COPY --from=network /opt/dmsweb /opt/dmsweb
 COPY --from=product /product /
 WORKDIR /app
 COPY manage.py ./

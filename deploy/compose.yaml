@@ -47,7 +47,7 @@ services:
     build:
       context: ..
       args:
-        BASE: ${BASE_IMAGE:-python:3.11-slim-bookworm}
+        BASE: ${BASE_IMAGE:-python:3.15-slim-bookworm}
         LIBP2P: ${DMS_P2P:-off}
     command: python manage.py migrate --noinput
     depends_on:

@@ -52,17 +52,13 @@ def locked(file: Path) -> list[str]:
 
 
 class Dependencies(MetadataHookInterface):
-    """Takes the dependencies from requirements/base.in, and the extras from the other lists and the lock files."""
+    """Takes the dependencies from requirements/base.in, and the extra `locked` from the lock file."""
 
     def update(self, metadata: dict[str, Any]) -> None:
         """Complete the metadata of the package."""
         root = Path(self.root)
         metadata["dependencies"] = requirements(root / "requirements/base.in")
-        metadata["optional-dependencies"] = {
-            "p2p": requirements(root / "requirements/p2p.in"),
-            "locked": locked(root / "requirements.txt"),
-            "locked-p2p": [*locked(root / "requirements.txt"), *locked(root / "requirements/p2p.txt")],
-        }
+        metadata["optional-dependencies"] = {"locked": locked(root / "requirements.txt")}
 
 
 class StaticFiles(BuildHookInterface[Any]):

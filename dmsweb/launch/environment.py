@@ -176,9 +176,8 @@ def _run_creation_step(folder: Path, *command: str | Path) -> None:
     )
     if completed.returncode:
         if "ensurepip" in completed.stdout + completed.stderr:
-            raise SetupError(
-                "this Python cannot create virtual environments; install python3-venv (apt-get install python3-venv)"
-            )
+            package = f"python{sysconfig.get_python_version()}-venv"
+            raise SetupError(f"this Python cannot create virtual environments; run apt-get install {package}")
         raise SetupError(f"creating {folder} failed: {(completed.stderr or completed.stdout).strip()}")
 
 
@@ -195,17 +194,32 @@ def _clear(folder: Path) -> None:
 
 
 def _install(folder: Path, checkout: Path, requirements: Path, options: Sequence[str]) -> None:
-    count = sum(1 for line in requirements.read_text().splitlines() if line[:1].isalnum())
-    print_setup_progress(f"installing {count} locked packages from {requirements.relative_to(checkout)}")
     python = folder / "bin" / "python"
-    if not installer.install_with_uv(python, checkout, requirements, make_die_with_parent_hook(), options):
-        _install_with_pip(python, requirements, count, options)
+    installer.bootstrap_uv(python, checkout, make_die_with_parent_hook())
+    install_locked_packages(python, checkout, str(requirements.relative_to(checkout)), *options)
     for site in folder.glob("lib/python*/site-packages"):
         (site / "dmsweb.pth").write_text(format_pth_line(checkout))
 
 
+def install_locked_packages(python: Path, checkout: Path, lock: str, *options: str) -> None:
+    """Install the packages of a lock file for any Python; raise SetupError if that fails."""
+    requirements = checkout / lock
+    count = sum(1 for line in requirements.read_text().splitlines() if line[:1].isalnum())
+    print_setup_progress(f"installing {count} locked packages from {lock}")
+    if not installer.install_with_uv(python, requirements, make_die_with_parent_hook(), options):
+        _install_with_pip(python, requirements, count, options)
+
+
+def _build_pip_command(python: Path) -> list[str]:
+    """Return the command that runs pip. An environment that uv has made has no pip of its own."""
+    probe = subprocess.run([python, "-c", "import pip"], capture_output=True, check=False)
+    if probe.returncode and (wheel := _find_pip_wheel()):
+        return [str(python), str(wheel / "pip")]
+    return [str(python), "-m", "pip"]
+
+
 def _install_with_pip(python: Path, requirements: Path, count: int, options: Sequence[str]) -> None:
-    command = [str(python), "-m", "pip", "install", "--disable-pip-version-check", "--no-deps", *options]
+    command = [*_build_pip_command(python), "install", "--disable-pip-version-check", "--no-deps", *options]
     with subprocess.Popen(
         [*command, "--require-hashes", "--progress-bar", "off", "-r", str(requirements)],
         stdout=subprocess.PIPE,

@@ -27,13 +27,13 @@ VARIABLES = {"cert": "SSL_CERT_FILE", "proxy": "ALL_PROXY", "default-timeout": "
 
 
 def install_with_uv(
-    python: Path, checkout: Path, requirements: Path, preexec: PreexecHook, options: Sequence[str] = ()
+    python: Path, requirements: Path, preexec: PreexecHook, options: Sequence[str] = ()
 ) -> bool:
     """Install the packages of a lock file; return False if that did not work, so that pip can tell why.
 
     `preexec` runs in the new process before its program starts.
     """
-    program = shutil.which("uv") or _bootstrap_uv(python, checkout, preexec)
+    program = shutil.which("uv") or shutil.which("uv", path=python.parent)
     if not program:
         return False
     settings = _read_pip_settings(python)
@@ -76,11 +76,10 @@ def parse_pip_settings(listing: str) -> dict[str, str]:
     return {name: value for level in levels.values() for name, value in level.items()}
 
 
-def _bootstrap_uv(python: Path, checkout: Path, preexec: PreexecHook) -> str:
-    """Return the path of a uv that pip has installed beside `python`, or an empty text."""
-    program = python.parent / "uv"
+def bootstrap_uv(python: Path, checkout: Path, preexec: PreexecHook) -> None:
+    """Let pip install uv beside `python`, unless there is one."""
     lock = checkout / LOCK
-    if not program.exists() and lock.exists():
+    if not shutil.which("uv") and not (python.parent / "uv").exists() and lock.exists():
         # Without a connection, pip shall say so soon, for the installation itself.
         command = [
             str(python),
@@ -95,7 +94,6 @@ def _bootstrap_uv(python: Path, checkout: Path, preexec: PreexecHook) -> str:
         # pip is installed without bytecode. Let it keep what it compiles, for its next calls.
         environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": ""}
         _run([*command, "--no-deps", "--require-hashes", "-r", str(lock)], environment, preexec)
-    return str(program) if program.exists() else ""
 
 
 def _read_pip_settings(python: Path) -> dict[str, str]:

@@ -2,15 +2,20 @@
 
 Standard library only. No attempt is made while a compiler or a header is missing. If an attempt fails,
 it is repeated after a while, or when the lock file changes. The reason is stored in the environment.
+
+pip alone cannot install them. `python -m dmsweb.launch.p2p_packages` does, in any environment.
 """
 
 import hashlib
 import os
+import shlex
 import shutil
 import subprocess
 import sys
 import sysconfig
 import time
+from collections.abc import Callable
+from functools import partial
 from importlib import invalidate_caches
 from importlib.util import find_spec
 from pathlib import Path
@@ -22,6 +27,7 @@ from dmsweb.launch.environment import (
     ensure_requirements,
     get_venv_folder,
     has_requirements,
+    install_locked_packages,
     make_die_with_parent_hook,
     print_setup_progress,
 )
@@ -29,7 +35,10 @@ from node.peers.rules.hosting import WITHOUT_LIBP2P_TEXT
 lazy from capabilities.config.numbers import NUMBERS
 
 LOCK = "requirements/p2p.txt"
-HINT = "install gcc, libgmp-dev and Python's headers (apt-get install gcc libgmp-dev python3-dev)"
+HINT = (
+    "install gcc and libgmp-dev (apt-get install gcc libc6-dev libgmp-dev), "
+    f"and for a Python from apt also python{sysconfig.get_python_version()}-dev"
+)
 COINCURVE_LOCK = "requirements/coincurve.txt"
 _CFFI_ALIAS = "import sys, _cffi_backend; sys.modules[__name__] = _cffi_backend\n"
 _HEADERS = ("usr/include/gmp.h", "usr/include/*/gmp.h", "usr/local/include/gmp.h", "opt/*/include/gmp.h")
@@ -53,8 +62,7 @@ def ensure_installed(folder: Path, checkout: Path, *, again: bool = True, quiet:
         reason, summary = obstacle, f"{obstacle}; {describe_how_to_install()}"
     else:
         try:
-            _install_coincurve(folder, checkout)
-            ensure_requirements(folder, checkout, LOCK)
+            _install_packages(folder, partial(ensure_requirements, folder, checkout))
         except SetupError as error:
             reason, summary = str(error), f"its installation failed; {failed} has the details"
         else:
@@ -66,15 +74,21 @@ def ensure_installed(folder: Path, checkout: Path, *, again: bool = True, quiet:
     return reason
 
 
-def _install_coincurve(folder: Path, checkout: Path) -> None:
+def _install_packages(folder: Path, install_lock: Callable[..., object]) -> None:
+    """Install all packages into the environment `folder`. `install_lock` takes a lock file and options."""
+    _install_coincurve(folder, install_lock)
+    install_lock(LOCK)
+
+
+def _install_coincurve(folder: Path, install_lock: Callable[..., object]) -> None:
     """Install the version of coincurve that libp2p pins, from its wheel for Python 3.13.
 
     It has no wheel for a later Python, and its sources do not build there. Its extension uses only the stable ABI,
     so it runs on every later version once its name says so. The installed cffi replaces its own copy, which does not.
     """
-    packages = next(folder.glob("lib/python*/site-packages"))
+    packages = max(folder.glob("lib/python*/site-packages"))
     options = ("--target", str(packages), "--python-version", "3.13", "--only-binary", ":all:", "--upgrade")
-    ensure_requirements(folder, checkout, COINCURVE_LOCK, *options)
+    install_lock(COINCURVE_LOCK, *options)
     package = packages / "coincurve"
     (package / "_cffi_backend.py").write_text(_CFFI_ALIAS)
     for extension in package.glob("_libsecp256k1.cpython-313-*.so"):
@@ -135,8 +149,10 @@ def describe_how_to_install() -> str:
         return "set DMS_P2P=on in deploy/.env, and build the image again"
     if Home.from_environment().is_service_home:
         return "in a checkout, run sudo DMS_P2P=on ./dms site upgrade"
-    if INSTALLED:
-        return "install the package with its extra p2p: in a checkout, pipx install --force '.[p2p]'"
+    if not is_managed_environment():
+        return (
+            f"run {shlex.quote(sys.executable)} -m dmsweb.launch.p2p_packages, which needs gcc and libgmp-dev"
+        )
     return HINT
 
 
@@ -191,5 +207,20 @@ def _write(path: Path, text: str) -> None:
         return
 
 
+def main() -> None:
+    """Install the packages into this process's environment, such as that of pipx, of an image, or the user's own."""
+    folder = Path(sys.prefix)
+    if is_managed_environment():
+        sys.exit(1 if ensure_installed(folder, ROOT) else 0)
+    if not any(os.access(path, os.W_OK) for path in folder.glob("lib/python*/site-packages")):
+        sys.exit(f"cannot install into {folder}; run this as the owner of dmsweb's virtual environment")
+    if obstacle := _find_obstacle(folder):
+        sys.exit(f"no libp2p: {obstacle}; {HINT}")
+    try:
+        _install_packages(folder, partial(install_locked_packages, Path(sys.executable), ROOT))
+    except (SetupError, OSError) as error:
+        sys.exit(str(error))
+
+
 if __name__ == "__main__":
-    install_if_managed()
+    main()

@@ -12,7 +12,6 @@ from django.conf import settings
 from django.core import checks
 from django.core.checks import CheckMessage
 
-from capabilities.rules.product import INSTALLED
 from capabilities.rules.refusal import Refusal
 from dmsweb.launch import p2p_packages
 from dmsweb.launch.control import COMMANDS
@@ -68,9 +67,9 @@ def check_machine(**_: Any) -> list[CheckMessage]:
             text = f"{check.name}: {check.detail}; {check.cost}"
             messages.append(checks.Warning(text, check.hint, id=f"dmsweb.{number}"))
     if is_p2p_host_wanted() and find_spec("libp2p") is None:
-        install = f"run pip install -r {p2p_packages.LOCK}, which needs gcc, libgmp-dev and python3-dev"
-        if INSTALLED:
-            install = p2p_packages.describe_how_to_install()
+        install = p2p_packages.describe_how_to_install()
+        if p2p_packages.is_managed_environment():
+            install = "run DMS_P2P=on ./dms doctor, which installs it"
         hint = f"{install}; or set DMS_P2P=off"
         messages.append(
             checks.Info(f"libp2p is not installed: {hosting.WITHOUT_LIBP2P_TEXT}", hint, id="dmsweb.I007")

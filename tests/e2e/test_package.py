@@ -141,17 +141,14 @@ def test_installed_package_runs_under_stock_django_and_celery_commands(
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.parametrize(
-    ("extra", "locks"),
-    [("locked", ["requirements.txt"]), ("locked-p2p", ["requirements.txt", "requirements/p2p.txt"])],
-)
-def test_an_extra_pins_every_package_of_its_lock_files(
-    installed: Environment, extra: str, locks: list[str]
-) -> None:
+def test_the_extra_pins_every_package_of_the_lock_file(installed: Environment) -> None:
     (package,) = metadata.distributions(name="dmsweb", path=[str(installed.packages)])
     wanted = [Requirement(line) for line in package.requires or () if "extra ==" in line]
-    pinned = {one.name: str(one.specifier) for one in wanted if one.marker.evaluate({"extra": extra})}
-    assert pinned == {name: f"=={version}" for name, version in read_locked_versions(*locks).items()}
+    pinned = {one.name: str(one.specifier) for one in wanted if one.marker.evaluate({"extra": "locked"})}
+    assert pinned == {
+        name: f"=={version}" for name, version in read_locked_versions("requirements.txt").items()
+    }
+    assert package.metadata.get_all("Provides-Extra") == ["locked"]
 
 
 def test_installed_server_builds_the_same_client_as_the_checkout(installed: Environment) -> None:
