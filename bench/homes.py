@@ -26,7 +26,7 @@ class HomeSite(BenchSite):
     def build_command(self, arguments: tuple[str, ...]) -> tuple[list[str], Mapping[str, str]]:
         """Return the command line and the environment of `./dms ARGUMENTS` on the site's machine."""
         environment = site.build_home_environment(self.machine, self.code)
-        return site.build_home_command(self.machine, arguments), environment
+        return site.build_home_command(self.machine, arguments, self.code), environment
 
     def pool_with(self, other: HomeSite, *options: str) -> None:
         """Invite the other site. Both commands get the options."""

@@ -27,7 +27,7 @@ import psutil
 
 from bench import deploy_one
 from bench.result import Result
-from bench.site import ROOT, BenchSite
+from bench.site import BenchSite
 
 SETTLE_S = 15.0
 WATCH_S = 120.0
@@ -43,7 +43,6 @@ def run() -> list[Result]:
     figures = chosen(os.environ.get("DMS_BENCH_FIGURES", ""), ("idle-memory", "idle-alone", "idle-pooled"))
     results = []
     with prepare_sites() as sites, ExitStack() as running:
-        enable_libp2p(sites[1])
         if "idle-memory" in figures:
             ours, released = map(_measure_memory_alone, sites)
             results.append(Result.at_most(BAR, "idle-memory", ours, released, "MB"))
@@ -60,14 +59,6 @@ def run() -> list[Result]:
                 partner.cli("join", json.loads(site.cli("invite", "--pool", "--json"))["Link"], "--yes")
             results += _compare_use(sites, "idle-pooled")
     return results
-
-
-def enable_libp2p(released: BenchSite) -> None:
-    """Let a release know that our packages include libp2p, which it starts in a pool by default."""
-    stamp = ".venv/.dms-requirements-p2p"
-    if released.code and (ROOT / stamp).exists():
-        (released.code / stamp).parent.mkdir(exist_ok=True)
-        (released.code / stamp).touch()
 
 
 def _measure_memory_alone(site: BenchSite) -> float:

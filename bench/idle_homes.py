@@ -53,6 +53,5 @@ def _restart(site: HomeSite) -> None:
     if site.code is None:
         site.cli("up", "--detach")
         return
-    idle.enable_libp2p(site)
     with patch.dict(os.environ, DMS_TLS="self"):
         site.cli("up", "--detach", "--bind", site.machine.address)

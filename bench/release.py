@@ -1,6 +1,6 @@
 """This checkout against an earlier release, in turns: one container, fifty deployments of one, and short tasks.
 
-`--release` names it: a commit, a tag or a .tar.gz file. Both sites use the same packages and the same engine.
+`--release` names it: a commit, a tag or a .tar.gz file. It runs with its own Python and packages, on the same engine.
 
 A run takes five to twelve minutes, and the release installs its browser libraries with npm.
 

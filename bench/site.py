@@ -4,7 +4,6 @@ import json
 import os
 import re
 import subprocess
-import sys
 import time
 import urllib.request
 from collections.abc import Mapping
@@ -14,11 +13,13 @@ from typing import Any, Self
 
 import httpx
 
+from dmsweb.testbed.release import get_python
+
 ROOT = Path(__file__).resolve().parent.parent
 
 
 class BenchSite:
-    """Started on entry, stopped on exit. `code` is the folder of another release, which runs with our packages."""
+    """Started on entry, stopped on exit. `code` is the folder of another release, which runs with its own packages."""
 
     def __init__(self, home: Path, code: Path | None = None) -> None:
         self.home = home
@@ -50,7 +51,7 @@ class BenchSite:
         environment = os.environ | {"DMS_HOME": str(self.home)}
         if self.code is None:
             return [str(ROOT / "dms"), *arguments], environment
-        return [sys.executable, "-P", "-m", "dmsweb.cli", *arguments], environment | {
+        return [get_python(self.code), "-P", "-m", "dmsweb.cli", *arguments], environment | {
             "PYTHONPATH": str(self.code)
         }
 

@@ -74,11 +74,18 @@ def start(
     detach: bool,
     through: Sequence[str] = (),
     environment: Mapping[str, str] = os.environ,
+    python: str | None = None,
 ) -> StartingSupervisor:
     """Start a site's supervisor. Unless it is detached, it stops with this process."""
     arguments = ("--bind", bind, "--port", str(port))
     return spawn_supervisor(
-        home, "dmsweb.launch.supervisor", arguments, detach=detach, through=through, environment=environment
+        home,
+        "dmsweb.launch.supervisor",
+        arguments,
+        detach=detach,
+        through=through,
+        environment=environment,
+        python=python,
     )
 
 
@@ -90,15 +97,16 @@ def spawn_supervisor(
     detach: bool,
     through: Sequence[str] = (),
     environment: Mapping[str, str] = os.environ,
+    python: str | None = None,
 ) -> StartingSupervisor:
     """Start the supervisor in `module`. Unless it is detached, it stops with this process.
 
     `through` is a prefix of the command, for example to enter a namespace. It must replace itself by the command
-    (exec).
+    (exec). `python` is that of another release.
     """
     ensure_bytecode()
     reader, writer = os.pipe()
-    command = [*through, sys.executable, "-P", "-m", module, *arguments, "--report-fd", str(writer)]
+    command = [*through, python or sys.executable, "-P", "-m", module, *arguments, "--report-fd", str(writer)]
     if not detach:
         command.append("--follow-parent")
     with contextlib.ExitStack() as stack:

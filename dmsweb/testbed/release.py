@@ -1,6 +1,7 @@
-"""Sites of a test-bed that run an earlier release: its files from git, with the packages of this environment."""
+"""Sites of a test-bed that run an earlier release: its files from git, with its own Python and packages."""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -9,6 +10,9 @@ from pathlib import Path
 
 from capabilities.rules.product import ROOT
 from capabilities.rules.refusal import Refusal
+
+# Releases up to 0.6 run on these with all their packages.
+OLDER_PYTHONS = ("python3.11", "python3.12", "python3.13")
 
 
 def parse(text: str) -> tuple[str, int]:
@@ -20,7 +24,10 @@ def parse(text: str) -> tuple[str, int]:
 
 
 def unpack(revision: str, folder: Path) -> None:
-    """Put the files of a revision into `folder`, with its static files. `revision` may also be a .tar.gz file."""
+    """Put the files of a revision into `folder`, with its packages and static files.
+
+    `revision` may also be a .tar.gz file.
+    """
     folder.mkdir(parents=True)
     packed = Path(revision)
     if packed.is_file():
@@ -36,9 +43,41 @@ def unpack(revision: str, folder: Path) -> None:
             path.rename(folder / path.name)
     # Not a link, because the release's `up` overwrites these with its own browser libraries.
     shutil.copytree(ROOT / "static" / "vendor", folder / "static" / "vendor")
-    collect = [sys.executable, "-P", "manage.py", "collectstatic", "--noinput", "--verbosity", "0"]
-    _run(collect, folder, "collecting its static files failed", {"DMS_HOME": str(folder / "home")})
-    _run([sys.executable, "-m", "compileall", "-q", "."], folder, "compiling it failed")
+    home = {"DMS_HOME": str(folder / "home")}
+    if (folder / "dms").exists():
+        # The launcher creates the environment. Where libp2p cannot be compiled, it goes on without.
+        launch = [_choose_python(folder), "dms", "--help"]
+        _run(launch, folder, "installing its packages failed", home | {"DMS_P2P": "on"})
+    python = get_python(folder)
+    collect = [python, "-P", "manage.py", "collectstatic", "--noinput", "--verbosity", "0"]
+    _run(collect, folder, "collecting its static files failed", home)
+    _run([python, "-m", "compileall", "-q", "-x", r"\.venv", "."], folder, "compiling it failed")
+
+
+def get_python(folder: Path | None) -> str:
+    """Return the Python that runs the unpacked release in `folder`, or this checkout for None."""
+    if folder is not None and (python := folder / ".venv" / "bin" / "python").exists():
+        return str(python)
+    return sys.executable
+
+
+def _choose_python(folder: Path) -> str:
+    """Return a Python that the release in `folder` supports."""
+    if not re.search(r"^OLDEST = \(3, 11\)", (folder / "dms").read_text(), re.MULTILINE):
+        return sys.executable
+    # The system's comes first, because every user can run it.
+    for directory in (*os.defpath.split(os.pathsep), *os.get_exec_path()):
+        for name in OLDER_PYTHONS:
+            if program := shutil.which(name, path=directory):
+                command = [program, "-c", "import ensurepip, sys; print(sys.executable)"]
+                probe = subprocess.run(command, cwd="/", capture_output=True, text=True, check=False)
+                if probe.returncode == 0:
+                    return os.path.realpath(probe.stdout.strip())
+    raise Refusal(
+        "testbed_failed",
+        f"this release needs one of {', '.join(OLDER_PYTHONS)} on PATH, with its module venv",
+        hint="uv python install 3.11",
+    )
 
 
 def build_environment(folder: Path) -> dict[str, str]:

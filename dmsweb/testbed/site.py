@@ -83,7 +83,7 @@ def build_home_environment(site: MachineLayout, code: Path | None) -> dict[str, 
     return values | (release.build_environment(code) if code else {})
 
 
-def build_home_command(site: MachineLayout, arguments: Sequence[str]) -> list[str]:
+def build_home_command(site: MachineLayout, arguments: Sequence[str], code: Path | None = None) -> list[str]:
     """Return the command line that runs `./dms ARGUMENTS` on a machine, with its host name and its name server."""
     return [
         *build_netns_prefix(site.netns),
@@ -92,7 +92,7 @@ def build_home_command(site: MachineLayout, arguments: Sequence[str]) -> list[st
         *RESOLVER_PREFIX,
         str(site.resolver_file),
         *((sys.executable, "-I", bare.__file__, str(site.run / "bare")) if site.is_bare else ()),
-        *(sys.executable, "-P", "-m", "dmsweb.cli", *arguments),
+        *(release.get_python(code), "-P", "-m", "dmsweb.cli", *arguments),
     ]
 
 
@@ -104,7 +104,7 @@ def start_in_home(site: MachineLayout, *, engines: bool, code: Path | None = Non
     through = ("env", "--chdir", str(code)) if code else ()
     run_program(
         *through,
-        *build_home_command(site, ("up", "--detach")),
+        *build_home_command(site, ("up", "--detach"), code),
         environment=build_home_environment(site, code),
         display_name=f"{DMS} up on {site.name}",
     )
@@ -149,9 +149,18 @@ def start(
             detach=True,
             through=through,
             environment=values,
+            python=release.get_python(code),
         )
     else:
-        started = control.start(home, site.bind, PORT, detach=True, through=through, environment=values)
+        started = control.start(
+            home,
+            site.bind,
+            PORT,
+            detach=True,
+            through=through,
+            environment=values,
+            python=release.get_python(code),
+        )
     try:
         for report in started.iter_reports(NUMBERS.ready_timeout_s):
             if "ready" in report:

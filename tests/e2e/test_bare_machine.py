@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from bench.compose.base import install_packages
-from tests.support.builds import copy_debian_root
+from tests.support.builds import copy_debian_root_with_python
 from tests.support.require import ROOT, require
 
 pytestmark = pytest.mark.timeout(1800)
@@ -69,7 +69,7 @@ def bare() -> Iterator[Bare]:
     root = folder / "root"
     folder.chmod(0o755)
     try:
-        copy_debian_root(root)
+        copy_debian_root_with_python(root)
         install_packages(root, PACKAGES)
         for name in ("etc/resolv.conf", "etc/hosts", CERTIFICATES):
             (root / name).write_bytes(Path("/", name).read_bytes())
@@ -91,7 +91,7 @@ def test_an_ordinary_user_installs_from_git(bare: Bare) -> None:
     )
     subprocess.run(["chroot", str(bare.root), "chown", "--recursive", "zoe", "/srv/dmsweb.git"], check=True)
     # Debian's own pipx refuses such an address.
-    install = ("pipx", "run", "pipx", "install", "git+file:///srv/dmsweb.git")
+    install = ("pipx", "run", "pipx", "install", "--python", "python3.15", "git+file:///srv/dmsweb.git")
     bare.run("zoe", "/home/Zoë B", *install, online=True)
     answer = json.loads(bare.run("zoe", "/home/Zoë B", "dms", "demo", "--once", "--json"))
     assert (answer["status"], answer["log"]) == ("Completed", "hello from hello\n")

@@ -30,10 +30,9 @@ def test_command_that_needs_a_local_site_explains_that_it_needs_linux(tmp_path: 
     assert "dms login URL" in done.stderr
 
 
-@pytest.mark.parametrize("python", ["3.11", "3.13", "3.14"])
 @pytest.mark.parametrize("system", ["aarch64-apple-darwin", "aarch64-unknown-linux-gnu"])
-def test_no_dependency_needs_a_compiler(tmp_path: Path, system: str, python: str) -> None:
-    wheels = ["--only-binary", ":all:", "--python-platform", system, "--python-version", python]
+def test_no_dependency_needs_a_compiler(tmp_path: Path, system: str) -> None:
+    wheels = ["--only-binary", ":all:", "--python-platform", system, "--python", sys.executable]
     command = [
         "uv",
         "pip",

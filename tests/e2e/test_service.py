@@ -3,7 +3,6 @@
 import json
 import os
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -87,7 +86,7 @@ class Lab:
 
 @pytest.fixture(scope="module")
 def released(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The code of the first release, which runs with today's packages."""
+    """The code of the first release, with its own Python and packages."""
     folder = tmp_path_factory.mktemp("released") / "code"
     release.unpack(V0_1, folder)
     for parent in folder.parents:
@@ -234,12 +233,12 @@ def test_a_site_of_the_first_release_is_taken_over_with_its_container(alone, rel
         "useradd", "--system", "--user-group", "--groups", "docker", "--home-dir", "/var/lib/dms", "dms"
     )
     machine.run("chown", "dms:dms", "/var/lib/dms")
-    unit = BY_HAND.format(code=released, python=sys.executable)
+    unit = BY_HAND.format(code=released, python=release.get_python(released))
     machine.run("sh", "-c", "cat > /etc/systemd/system/dms.service; systemctl start dms", stdin=unit)
 
     def old(*arguments: str, **more: Any) -> Any:
         user = ("runuser", "-u", "dms", "--", "env", f"PYTHONPATH={released}", "DMS_HOME=/var/lib/dms")
-        return machine.run(*user, sys.executable, "-P", "-m", "dmsweb.cli", *arguments, **more)
+        return machine.run(*user, release.get_python(released), "-P", "-m", "dmsweb.cli", *arguments, **more)
 
     wait_for(
         lambda: old("status", check=False).stdout.startswith("ready"), timeout_s=400, what="the old site"

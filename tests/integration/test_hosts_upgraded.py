@@ -33,7 +33,13 @@ def start_released(site, commit, code, port):
     environment = {**os.environ, **ALONE, **release.build_environment(code)}
     through = ("env", "--chdir", str(code))
     started = control.start(
-        Home(site.home), "127.0.0.1", port, detach=True, through=through, environment=environment
+        Home(site.home),
+        "127.0.0.1",
+        port,
+        detach=True,
+        through=through,
+        environment=environment,
+        python=release.get_python(code),
     )
     assert any("ready" in report for report in started.iter_reports(120))
 

@@ -4,6 +4,7 @@ import json
 import os
 import shutil
 import subprocess
+import sys
 import uuid
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,7 +18,7 @@ from workers.executors.process.state import hash_node_did
 from workers.executors.usage import read_cgroup_mounts
 
 USER = 65_534
-PYTHON = "/usr/bin/python3"
+PYTHON = os.path.realpath(sys.executable)
 PROGRAM = """
 import dataclasses, json, pathlib, sys, time
 root, home, did, backend = sys.argv[1:]
@@ -83,11 +84,10 @@ def home(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 def ask(home: Path, did: str, backend: str) -> dict[str, object]:
     """Run PROGRAM as the ordinary user."""
     command = [PYTHON, "-I", "-B", "-c", PROGRAM, str(home / "code"), str(home), did, backend]
-    probe = subprocess.run(
-        [PYTHON, "-c", "import enum; enum.StrEnum"], user=USER, group=USER, capture_output=True
-    )
-    if probe.returncode:
-        pytest.skip(f"{PYTHON} is older than 3.11 or an ordinary user cannot run it")
+    try:
+        subprocess.run([PYTHON, "-c", ""], user=USER, group=USER, extra_groups=[], cwd="/", check=True)
+    except PermissionError:
+        pytest.skip(f"an ordinary user cannot run {PYTHON}")
     done = subprocess.run(
         command, user=USER, group=USER, extra_groups=[], cwd="/", capture_output=True, text=True, timeout=60
     )

@@ -4,10 +4,14 @@ import fcntl
 import os
 import shutil
 import subprocess
+import sys
+import sysconfig
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from urllib.parse import quote
+
+import pytest
 
 from bench.compose import base
 from tests.support.home import ROOT_VARIABLE
@@ -38,9 +42,27 @@ def copy_debian_root(root: Path) -> None:
     subprocess.run(["cp", "--archive", build_once("debian", base.bootstrap), root], check=True)
 
 
+def copy_debian_root_with_python(root: Path) -> None:
+    """Create a minimal Debian whose /usr/local/bin has the Python of the tests, because Debian's own is too old."""
+    prefix, program = Path(sys.base_prefix).resolve(), Path(sys.executable).resolve()
+    if prefix == Path("/usr"):
+        pytest.skip("the system's Python cannot be copied; run the tests with one from uv, conda or pyenv")
+    copy_debian_root(root)
+    # It keeps its path, which its build has recorded.
+    subprocess.run(["cp", "--archive", "--parents", prefix, root], check=True)
+    for parent in prefix.relative_to("/").parents:
+        (root / parent).chmod(0o755)
+    link = root / "usr/local/bin" / f"python{sysconfig.get_python_version()}"
+    if not os.path.lexists(link):
+        link.symlink_to(program)
+
+
 def build_debian_image(
-    tag: str = base.TAG, packages: Sequence[str] = base.PACKAGES, settings: str = base.SETTINGS
+    tag: str = base.TAG,
+    packages: Sequence[str] = base.PACKAGES,
+    settings: str = base.SETTINGS,
+    make_root: Callable[[Path], None] = copy_debian_root,
 ) -> str:
     """Build an image of Debian with these packages unless the engine has it; return its tag."""
     with build_lock(tag):
-        return base.build(tag, packages, settings, copy_debian_root)
+        return base.build(tag, packages, settings, make_root)

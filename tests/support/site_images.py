@@ -1,9 +1,11 @@
 """The images of deploy/compose.yaml, built without a registry: its Dockerfile, and stand-ins for the public images."""
 
 import io
+import platform
 import re
 import ssl
 import subprocess
+import sysconfig
 import tarfile
 from contextlib import closing
 from pathlib import Path
@@ -11,11 +13,13 @@ from pathlib import Path
 import docker
 
 from bench.compose import images
-from tests.support.builds import build_debian_image
+from tests.support.builds import build_debian_image, copy_debian_root_with_python
 from tests.support.require import ROOT, require
 
 # No more than the public image of Python has, so that the Dockerfile must install whatever else the product calls.
-PYTHON = ("ca-certificates", "python3", "python3-venv", "libpython3-dev")
+# Debian's standard library brings the system libraries that any Python needs.
+PYTHON = ("ca-certificates", "libpython3-stdlib")
+LINK = f"ln -sf python{sysconfig.get_python_version()} /usr/local/bin/python3"
 CLEAN = "rm -rf /var/cache/apt/archives/*.deb /var/lib/apt/lists/*"
 TRUSTING = """FROM {debian}
 COPY machine.crt /etc/ssl/machine.crt
@@ -53,10 +57,10 @@ def build() -> dict[str, str]:
 
 def _trusting() -> io.BytesIO:
     """Return the context of a Debian with Python whose pip and npm trust the certificates that this machine trusts."""
+    tag = f"dms-test/debian-python:{platform.python_version()}"
+    debian = build_debian_image(tag, PYTHON, f"{LINK}\n{CLEAN}", copy_debian_root_with_python)
     files = {
-        "Dockerfile": TRUSTING.format(
-            debian=build_debian_image("dms-test/debian-python:1", PYTHON, CLEAN)
-        ).encode(),
+        "Dockerfile": TRUSTING.format(debian=debian).encode(),
         "machine.crt": Path(ssl.get_default_verify_paths().cafile).read_bytes(),
     }
     context = io.BytesIO()

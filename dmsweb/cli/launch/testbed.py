@@ -158,8 +158,9 @@ def run(session: Session, name: str, arguments: tuple[str, ...]) -> None:
     """Replace this process with the command, so that it gets the terminal and the signals."""
     state = require_running_homes(get_testbed_folder(session.home))
     machine = bed.get_machine(state, name)
-    command = site.build_home_command(machine, arguments)
-    os.execvpe(command[0], command, site.build_home_environment(machine, state.find_release(machine)))  # noqa: S606
+    code = state.find_release(machine)
+    command = site.build_home_command(machine, arguments, code)
+    os.execvpe(command[0], command, site.build_home_environment(machine, code))  # noqa: S606
 
 
 @cli_command("relay", help="Stop or start the stand-in for iroh's relay between homes.", group=testbed)
