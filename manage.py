@@ -7,6 +7,8 @@ import tempfile
 from importlib import import_module
 
 if __name__ == "__main__":
+    if sys.version_info < (3, 15):  # noqa: UP036 - the environment of an earlier release cannot read the code
+        sys.exit("dmsweb needs Python 3.15 or newer: create the virtual environment anew with it")
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
     try:
         from django.core.management import execute_from_command_line

@@ -78,6 +78,22 @@ def test_a_machine_that_starts_during_a_publication_takes_the_new_release(
     assert [folder.name for folder in taken] == ["0.2.0-a", "0.2.0-b"]
 
 
+def test_machine_with_another_python_keeps_its_release_and_gets_advice(
+    taken, postgres_spare_url, tmp_path, monkeypatch
+):
+    at_host, at_worker = [], []
+    monkeypatch.setattr(publication, "get_platform_tag", lambda: "cpython-311")
+    publication.publish_release(postgres_spare_url, made(tmp_path, "0.6.0-a", 1), at_host.append)
+    with monkeypatch.context() as host:
+        host.setattr(publication, "get_platform_tag", lambda: "cpython-315")
+        for name in ("0.7.0-a", "0.7.0-b"):
+            publication.publish_release(postgres_spare_url, made(tmp_path, name, 1), at_host.append)
+    assert not publication.install_site_release(postgres_spare_url, at_worker.append)
+    assert taken == []
+    for (line,) in (at_host, at_worker):
+        assert "install Python 3.15" in line and "sudo ./dms site upgrade" in line
+
+
 @pytest.mark.parametrize(
     "change",
     [

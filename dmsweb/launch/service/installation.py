@@ -268,7 +268,7 @@ def _install_command_and_publish(settings: Mapping[str, str], report: Callable[[
     present = release.find_current()
     if "DATABASE_URL" in settings and present:
         report("offering the release to the other machines of the site")
-        publication.publish_release(settings["DATABASE_URL"], present)
+        publication.publish_release(settings["DATABASE_URL"], present, report)
 
 
 def _create_login_link() -> str:

@@ -49,24 +49,39 @@ def get_platform_tag() -> str:
     return str(sysconfig.get_config_var("SOABI"))
 
 
-def publish_release(url: str, folder: Path) -> None:
+def _describe_platform() -> str:
+    """Return the platform's tag, and advice. Machines that differ print this text, also those of release 0.6."""
+    python = f"Python {sysconfig.get_python_version()}"
+    advice = (
+        f"to follow, install {python} here and run `sudo ./dms site upgrade` in a checkout of that release"
+    )
+    return f"{get_platform_tag()} ({advice})"
+
+
+def publish_release(url: str, folder: Path, report: Callable[[str], object] = print) -> None:
     """Store the packages of the release in `folder`, in place of an earlier release."""
     key = _ensure_signing_key()
-    signer = key.public.peer_id()
+    signer, platform = key.public.peer_id(), _describe_platform()
     with tempfile.TemporaryFile() as file, _connect(url) as connection:
         connection.execute(CREATE_TABLE)
         connection.execute(ADD_SIGNATURE_COLUMNS)
         query = "SELECT 1 FROM dms_release WHERE name = %s AND signer = %s"
         if connection.execute(query, [folder.name, signer]).fetchone():
             return
+        earlier = _find_published_release(connection)
+        if earlier and not _is_own_platform(earlier[1]):
+            report(
+                "worker nodes cannot take this release by themselves, and are offline while their containers "
+                f"continue: on each, install Python {sysconfig.get_python_version()} and run sudo ./dms site upgrade"
+            )
         with tarfile.open(fileobj=file, mode="w:gz", compresslevel=1) as tar:
             tar.add(release.get_site_packages(folder), ".")
-        signature = key.sign(_build_signed_text(folder.name, get_platform_tag(), file))
+        signature = key.sign(_build_signed_text(folder.name, platform, file))
         connection.execute("DELETE FROM dms_release")
         for number, data in enumerate(iter(lambda: file.read(PART_BYTES), b"")):
             connection.execute(
                 "INSERT INTO dms_release VALUES (%s, %s, %s, %s, %s, %s)",
-                [folder.name, get_platform_tag(), number, data, signer, signature],
+                [folder.name, platform, number, data, signer, signature],
             )
 
 
@@ -95,21 +110,23 @@ def install_site_release(url: str, report: Callable[[str], object]) -> bool:
         present = release.find_current()
         if published is None or (present is not None and present.name == published[0]):
             return False
-        name, platform_tag, signer, signature = published
-        if platform_tag != get_platform_tag():
-            report(
-                f"the site's release {name} is for {platform_tag}, and this machine has {get_platform_tag()}"
-            )
+        name, platform, signer, signature = published
+        if not _is_own_platform(platform):
+            report(f"the site's release {name} is for {platform}, and this machine has {get_platform_tag()}")
             return False
         report(f"taking release {name} from the site")
         for (data,) in connection.execute(
             "SELECT data FROM dms_release WHERE name = %s ORDER BY part", [name]
         ):
             file.write(data)
-        _verify_signature(signer, _build_signed_text(name, platform_tag, file), signature)
+        _verify_signature(signer, _build_signed_text(name, platform, file), signature)
         release.activate(release.unpack(name, lambda packages: _extract(file, packages)))
     release.delete_old_releases()
     return True
+
+
+def _is_own_platform(platform: str) -> bool:
+    return platform.partition(" ")[0] == get_platform_tag()
 
 
 def _connect(url: str) -> psycopg.Connection:
@@ -138,12 +155,12 @@ def _ensure_signing_key() -> PrivateKey:
     return PrivateKey.unmarshal(bytes.fromhex(SIGNING.read_text()))
 
 
-def _build_signed_text(name: str, platform_tag: str, file: IO[bytes]) -> bytes:
+def _build_signed_text(name: str, platform: str, file: IO[bytes]) -> bytes:
     """Return the text that is signed for the release in `file`, and rewind the file."""
     file.seek(0)
     digest = hashlib.file_digest(file, "sha256").hexdigest()  # type: ignore[call-overload]
     file.seek(0)
-    return f"dms:release:{name}:{platform_tag}:{digest}".encode()
+    return f"dms:release:{name}:{platform}:{digest}".encode()
 
 
 def _verify_signature(signer: str, text: bytes, signature: bytes) -> None:

@@ -13,6 +13,7 @@ import re
 import shutil
 import subprocess
 import sys
+import sysconfig
 import tomllib
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -33,6 +34,11 @@ BUILD = Path("dmsweb", "_rooms", "build")
 STATIC = "dmsweb/_rooms/staticfiles"
 DIGITS = 8
 KEPT = 2
+# By default, uv installs below the home of its user.
+INSTALL_SHARED_PYTHON = (
+    'sudo UV_PYTHON_BIN_DIR=/usr/local/bin "$(command -v uv)" python install --install-dir /opt/python '
+    + sysconfig.get_python_version()
+)
 SCRIPT = """#!{python} -P
 import sys
 
@@ -155,8 +161,8 @@ def _locate_shared_python() -> str:
     raise Refusal(
         "no_python",
         f"the service's user cannot run {os.path.realpath(sys.executable)}, which runs this command",
-        hint="run it with a Python for everybody: in a checkout, "
-        f"remove .venv and call /usr/bin/{name} dms site install",
+        hint=f"install a Python for all users: {INSTALL_SHARED_PYTHON}; then, in a checkout, remove .venv and "
+        f"repeat the command with sudo /usr/local/bin/{name} dms",
     )
 
 

@@ -73,10 +73,40 @@ def test_redis_is_found_beside_the_base_python(monkeypatch, tmp_path):
     assert broker.locate_broker_program() == str(program)
 
 
-def test_python_3_15_is_found(launcher, monkeypatch, tmp_path):
-    (tmp_path / "python3.15").touch(0o755)
-    monkeypatch.setenv("PATH", str(tmp_path))
-    assert launcher["newer_python"]() == str(tmp_path / "python3.15")
+def write_program(path, text=""):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(f"#!/bin/sh\n{text}\n")
+    path.chmod(0o755)
+    return str(path)
+
+
+@pytest.fixture
+def newer_python(monkeypatch, tmp_path):
+    """The search of a launcher that is called by a link, in the checkout `tmp_path`."""
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("PATH", str(tmp_path / "bin"))
+    (tmp_path / "link").symlink_to(shutil.copy(ROOT / "dms", tmp_path))
+    return runpy.run_path(str(tmp_path / "link"))["newer_python"]
+
+
+def test_python_of_an_old_environment_is_passed_over(newer_python, tmp_path):
+    write_program(tmp_path / ".venv/bin/python")
+    (tmp_path / ".venv/lib/python3.11").mkdir(parents=True)
+    assert newer_python() is None
+    program = write_program(tmp_path / "bin/python3.15")
+    assert newer_python() == program
+
+
+def test_python_of_the_environment_is_found_without_path(newer_python, tmp_path):
+    program = write_program(tmp_path / ".venv/bin/python")
+    (tmp_path / ".venv/lib/python3.15").mkdir(parents=True)
+    assert newer_python() == program
+
+
+def test_python_of_uv_is_found_behind_a_failing_shim(newer_python, tmp_path):
+    write_program(tmp_path / "bin/python3.15", "exit 127")
+    program = write_program(tmp_path / ".local/bin/python3.15")
+    assert newer_python() == program
 
 
 def test_only_used_files_of_verified_archives_are_extracted(monkeypatch, tmp_path):

@@ -1,6 +1,7 @@
 """Log rotation, the sprite of icons, the environment's stamp, the oldest Python."""
 
 import os
+import shutil
 import subprocess
 import sys
 import venv
@@ -123,11 +124,14 @@ def test_unwritable_environment_raises_a_setup_error(tmp_path: Path) -> None:
         environment.ensure_requirements(tmp_path / "file" / ".venv", tmp_path, "requirements.txt")
 
 
-def test_old_python_exits_with_the_required_version() -> None:
-    run = f"runpy.run_path({str(ROOT / 'dms')!r}, run_name='__main__')"
+def test_old_python_exits_with_the_required_version(tmp_path: Path) -> None:
+    run = f"runpy.run_path({shutil.copy(ROOT / 'dms', tmp_path)!r}, run_name='__main__')"
     code = f"import sys, runpy; sys.version_info = (3, 9, 1); sys.argv = ['dms']; {run}"
     done = subprocess.run(
-        [sys.executable, "-c", code], capture_output=True, text=True, env={"PATH": "/nowhere"}
+        [sys.executable, "-c", code],
+        capture_output=True,
+        text=True,
+        env={"PATH": "/nowhere", "HOME": str(tmp_path)},
     )
     assert done.returncode == 1
     assert (
