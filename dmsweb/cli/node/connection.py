@@ -10,6 +10,7 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import Output, build_table
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.client import answers
+from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 from node.peers.rules import consent
 
 TEXT_WIDTH = 100
@@ -98,13 +99,10 @@ def list_consent_options(session: Session, mode: str | None) -> list[str]:
 
 def _fetch_undecided_status(session: Session) -> answers.ConnectionResponse | None:
     """Return the state of the connection if nobody has chosen a mode, and the caller may."""
-    try:
+    with suppress_missing_or_forbidden():  # only administrators may read it
         status = session.call("/dms/site/connection/get")
-    except Refusal as refusal:
-        if refusal.status == 403:  # the caller is no administrator
-            return None
-        raise
-    return None if status["Mode"] else status
+        return None if status["Mode"] else status
+    return None
 
 
 def _ask_for_consent(session: Session) -> str | None:

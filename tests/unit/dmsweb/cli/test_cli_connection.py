@@ -3,13 +3,16 @@
 import io
 import json
 import sys
+from unittest.mock import Mock
 
 import pytest
 from django.utils import timezone
 
 from capabilities.models import AuditEntry
+from capabilities.rules.refusal import Refusal
 from capabilities.rules.statements import PlainText
 from deployments.remote.goodbye.services import record_goodbye
+from dmsweb.cli.node.connection import list_consent_options
 from node.models import Invitation, Onboarding
 from node.peers.rules.consent import QUESTION, SET_CONNECTION
 from node.peers.rules.invitations import InvitationLink
@@ -112,6 +115,18 @@ def test_invite_without_a_terminal_names_all_options_at_once(dms):
     assert "invite --pool --shared --connect anywhere" in dms("machines invite --pool --shared")
     assert "another home" not in dms("machines invite --pool --connect direct")
     assert "another home" not in dms("machines invite --pool")
+
+
+@pytest.mark.parametrize("status", [403, 404])
+def test_consent_is_not_suggested_if_the_site_denies_or_lacks_the_setting(status):
+    session = Mock(call=Mock(side_effect=Refusal("refused", "no such setting", status=status)))
+    assert list_consent_options(session, None) == []
+
+
+def test_fault_while_reading_the_consent_is_not_hidden():
+    session = Mock(call=Mock(side_effect=Refusal("internal", "the site has a fault", status=500)))
+    with pytest.raises(Refusal, match="has a fault"):
+        list_consent_options(session, None)
 
 
 def test_declined_join_stores_no_consent(dms, type_at_terminal):
