@@ -78,14 +78,7 @@ def route_to_allocation(
         raise Refusal("not_found", f"{get_site_name(site)} never had {allocation.name}", status=404)
     request = build_instance_reference(allocation, part).wire() | dict(payload)
     path = build_allocation_path(allocation.deployment_id, action)
-    try:
-        return route_to_site(site, path, request, timeout_s=timeout_s)
-    except RefusedThere as refusal:
-        if is_agreement_end(refusal):
-            # In the other site's own words, "this site" means itself, and ours is only a DID.
-            refusal.detail = str(SiteAgreementEnded(get_site_name(site), by_other_site=True))
-            refusal.args = (refusal.detail,)
-        raise
+    return route_to_site(site, path, request, timeout_s=timeout_s)
 
 
 def route_to_site(
@@ -95,7 +88,14 @@ def route_to_site(
     peer = Peer.objects.filter(did=site).first()
     if peer is None:
         raise Unreachable("address", f"{site} is no longer a known site")
-    return route_to_destination(build_peer_destination(peer), behavior, request, timeout_s=timeout_s)
+    try:
+        return route_to_destination(build_peer_destination(peer), behavior, request, timeout_s=timeout_s)
+    except RefusedThere as refusal:
+        if is_agreement_end(refusal):
+            # In the other site's own words, "this site" means itself, and ours is only a DID.
+            refusal.detail = str(SiteAgreementEnded(get_site_name(site), by_other_site=True))
+            refusal.args = (refusal.detail,)
+        raise
 
 
 def route_to_destination(

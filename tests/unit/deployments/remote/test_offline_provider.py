@@ -18,12 +18,15 @@ from deployments.operations.sleep.services import wake_sleeping_deployment
 from deployments.pages.listing import SHOWN_STATES, count_deployments_by_state, load_deployment_listing
 from deployments.remote.goodbye import services as goodbyes
 from deployments.remote.goodbye.services import record_goodbye
+from deployments.remote.services.routing import route_to_site
 from deployments.services.sleep import mark_asleep
 from deployments.services.stop import request_deployment_stop
 from deployments.statements.requests import StopRequested
+from deployments.storage.volume.remote.messages import RECEIVE
 from node.capability.rules.money import Money
 from node.models import Notice
 from node.peers.rules.delivery import Unreachable
+from node.peers.selectors.names import get_site_name
 from tests.support.deployments import factories
 from tests.support.deployments.billing import DAY, HOUR, machine, read_meter
 from tests.support.deployments.fake_provider import (
@@ -272,6 +275,17 @@ def test_goodbye_does_not_claim_that_the_machine_is_off(here, there):
     record_goodbye(there.other.did, timezone.now())
     text = deployment.events.get(code="lending_site_shut_down").text
     assert text.endswith("was stopped; the work there keeps running unless the machine itself is off")
+
+
+def test_refused_request_about_a_volume_names_the_site_that_ended_the_agreement(here, there):
+    def refuse(*request):
+        raise Refusal("peer_ended", "this site has ended its agreement with did:key:z", status=403)
+
+    there.other.answer = refuse
+    with pytest.raises(Refusal) as refused:
+        route_to_site(there.other.did, RECEIVE, {})
+    assert refused.value.detail == f"{get_site_name(there.other.did)} has ended its agreement with this site"
+    assert str(refused.value) == refused.value.detail
 
 
 def test_first_refusal_after_the_end_of_the_agreement_ends_the_state_running(here, there, monkeypatch):
