@@ -49,9 +49,9 @@ from deployments.placement.price.services import sum_hourly_price
 from deployments.placement.queue.services.queue import QueuePosition, compute_queue_positions
 from deployments.rules import states
 from deployments.rules.events import EventKind
+from deployments.rules.failures import may_fail_for_rights
 from deployments.selectors import list_placement_warnings
 from deployments.spec.ensemble.problems import Problem
-from deployments.spec.formats.answers import may_fail_for_rights
 from deployments.spec.formats.manifest import Manifest
 from deployments.statements.failures import EndedWithAgreement, ServiceFailed, StoppedByLender
 from deployments.statements.lists import split_reasons

@@ -75,6 +75,10 @@ class Cause(StrEnum):
 CRASHES: Final = frozenset(
     {Cause.EXIT_CODE, Cause.EXITED, Cause.OOM_KILLED, Cause.DISK_LIMIT, Cause.PIDS_LIMIT, Cause.UNHEALTHY}
 )
+# The ends that a missing right can cause. A service that never gets ready is stopped at its deadline.
+_ENDS_FOR_RIGHTS: Final = frozenset(
+    {Cause.EXIT_CODE, Cause.EXITED, Cause.START_FAILED, Cause.UNHEALTHY, Cause.STOPPED}
+)
 LOG_HINT = f"its log may say why: {DMS} logs {{deployment}} {{subject}}"
 DISK_HINT = "delete files that it does not need, or give {name} more disk (resources.disk.size)"
 
@@ -316,3 +320,8 @@ def _describe_available(cause: str, exit_code: int | None, resources: ResourceSp
         limit_bytes = _find_fixed_limit(cause, resources) if resources else None
         return f"a limit of {format_byte_size(limit_bytes)}" if limit_bytes else "its limit"
     return f"exit code {exit_code}" if exit_code is not None else describe_cause(cause) or "failed"
+
+
+def may_fail_for_rights(cause: str, *, is_python_project: bool) -> bool:
+    """Return whether tight rights may explain a failure. A script's crash is nearly always a bug of its own."""
+    return (not cause or cause in _ENDS_FOR_RIGHTS) and not is_python_project

@@ -74,10 +74,3 @@ class NamedVolume(TypedDict):
 
 # The path of the warnings about tight rights. They have no line, because the placement causes them and not the text.
 RIGHTS_PATH = "rights"
-# The ends that a missing right can cause. A service that never gets ready is stopped at its deadline.
-_ENDS_FOR_RIGHTS = ("", "exit_code", "exited", "start_failed", "unhealthy", "stopped")
-
-
-def may_fail_for_rights(cause: str, *, is_python_project: bool) -> bool:
-    """Return whether tight rights may explain a failure. A script's crash is nearly always a bug of its own."""
-    return cause in _ENDS_FOR_RIGHTS and not is_python_project

@@ -9,14 +9,7 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.answers import (
-    NEVER_HTTP,
-    RIGHTS_PATH,
-    Doubt,
-    GivenPort,
-    Reason,
-    may_fail_for_rights,
-)
+from deployments.spec.formats.answers import NEVER_HTTP, RIGHTS_PATH, Doubt, GivenPort, Reason
 from deployments.statements.groups import format_group_names, format_subject
 from dmsweb.cli.common.output import Output, build_table, format_timestamp
 from dmsweb.cli.common.session import Session, cli_command
@@ -32,6 +25,7 @@ from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 from node.machine.rules.binding import format_port_binding
 from node.machine.rules.quantities import format_byte_size
 from node.pages.rules.states import NOT_ANSWERING, get_state_label
+lazy from deployments.rules.failures import may_fail_for_rights
 lazy from dmsweb.cli.deployment.timeline import describe_received_job_events
 
 if TYPE_CHECKING:

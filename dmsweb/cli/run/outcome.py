@@ -1,10 +1,9 @@
 """Explains how the job of `run` has ended, and derives the exit code."""
 
 from capabilities.rules.product import DMS
-from deployments.rules.failures import Cause
+from deployments.rules.failures import Cause, may_fail_for_rights
 from deployments.rules.outcomes import Outcome
 from deployments.rules.states import COMPLETED
-from deployments.spec.formats.answers import may_fail_for_rights
 from dmsweb.cli.common.output import EXIT_DMS_ERROR, format_reason_line
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.local_image import explain_local_image
