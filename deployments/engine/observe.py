@@ -315,7 +315,8 @@ def _has_problem(instance: Instance) -> bool:
 def _load_parts(deployment: Deployment, now: datetime) -> dict[str, PartFacts]:
     names = SiteNames()
     parts = {}
-    for row in deployment.parts.order_by("pk"):
+    rows = deployment.parts.annotate(has_ended_agreement=models.Part.select_has_ended_agreement())
+    for row in rows.order_by("pk"):
         name, peer = names.name(row.site), names.find_peer(row.site)
         parts[row.site] = PartFacts(
             site=row.site,
@@ -329,9 +330,7 @@ def _load_parts(deployment: Deployment, now: datetime) -> dict[str, PartFacts]:
             is_reachable=peer is not None and peer.state == "reachable",
             lost_at=row.lost_at,
             left_at=row.left_at,
-            has_ended_agreement=bool(
-                peer and peer.agreement_ended_at and peer.agreement_ended_at >= row.heard_at
-            ),
+            has_ended_agreement=row.has_ended_agreement,
             stop_asked_at=row.stop_asked_at,
             tries=row.tries,
             trouble=row.trouble,

@@ -6,6 +6,7 @@ from django.db import models
 from django.utils import timezone
 
 from deployments.rules.states import PartState
+from node.models import Peer
 from node.workers.claims import Leased
 
 
@@ -135,6 +136,15 @@ class Part(Leased):
     def behind(self) -> bool:
         """Whether the site has not confirmed the last change."""
         return self.observed_generation < self.generation
+
+    @staticmethod
+    def select_has_ended_agreement() -> models.Exists:
+        """Select for a part whether its site has ended the agreement since its last report."""
+        return models.Exists(
+            Peer.objects.filter(
+                did=models.OuterRef("site"), agreement_ended_at__gte=models.OuterRef("heard_at")
+            )
+        )
 
 
 class Job(models.Model):

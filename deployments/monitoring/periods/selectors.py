@@ -11,7 +11,7 @@ from operator import attrgetter
 from typing import Final
 from uuid import UUID
 
-from django.db.models import Exists, OuterRef, Q, Subquery
+from django.db.models import OuterRef, Q, Subquery
 from django.db.models.fields.json import KT
 
 from capabilities.config.numbers import NUMBERS
@@ -40,7 +40,6 @@ from deployments.monitoring.periods.rules.timeline import (
 from deployments.rules.events import EventKind
 from deployments.rules.failures import Cause
 from deployments.rules.states import Desired, PartState
-from node.peers.models import Peer
 from node.peers.selectors.names import SiteNames
 from node.workers.downtime import Downtime, list_downtimes
 
@@ -110,9 +109,7 @@ def sum_run_times(keys: Collection[str], now: datetime) -> dict[str, float]:
 
 def _select_silence_start() -> Subquery:
     """Select for a span when its site was last heard of, if that site has stopped reporting on the job."""
-    has_ended_agreement = Exists(
-        Peer.objects.filter(did=OuterRef("site"), agreement_ended_at__gte=OuterRef("heard_at"))
-    )
+    has_ended_agreement = Part.select_has_ended_agreement()
     parts = Part.objects.filter(deployment=OuterRef("subject"), site=OuterRef("site"))
     silent = parts.filter(~Q(left_at=None, lost_at=None) | Q(has_ended_agreement, state=PartState.ALLOCATED))
     return Subquery(silent.values("heard_at")[:1])
