@@ -18,9 +18,14 @@ if TYPE_CHECKING:
     from dmsweb.cli.common.session import Session
 
 
+def is_at_terminal() -> bool:
+    """Say whether somebody could answer a question."""
+    return sys.stdin.isatty() and sys.stderr.isatty()
+
+
 def can_prompt(session: Session) -> bool:
     """Say whether somebody would see a question, and wants it."""
-    return not (session.yes or session.json) and sys.stderr.isatty() and sys.stdin.isatty()
+    return not (session.yes or session.json) and is_at_terminal()
 
 
 def show_warnings(session: Session, warnings: Sequence[str]) -> None:

@@ -1,12 +1,12 @@
 """`machines connection`, and the question of consent that `invite` and `join` ask once."""
 
-import sys
 import textwrap
 
 import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from dmsweb.cli.common.impact import is_at_terminal
 from dmsweb.cli.common.output import Output, build_table
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.client import answers
@@ -83,11 +83,6 @@ def settle_consent(session: Session, mode: str | None, *, is_needed: bool) -> No
             status=403,
             hint=f"ask an administrator of this site to run `{DMS} machines connection {mode}`, and omit --connect",
         ) from None
-
-
-def is_at_terminal() -> bool:
-    """Say whether somebody could answer a question."""
-    return sys.stdin.isatty() and sys.stderr.isatty()
 
 
 def list_consent_options(session: Session, mode: str | None) -> list[str]:

@@ -8,10 +8,11 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.behavior_commands import Cells, call_and_print, call_and_print_table
+from dmsweb.cli.common.impact import is_at_terminal
 from dmsweb.cli.common.output import EXIT_FAILED, Output, build_table
 from dmsweb.cli.common.remaining_access import print_remaining_access
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
-from dmsweb.cli.node.connection import connect_option, is_at_terminal, list_consent_options, settle_consent
+from dmsweb.cli.node.connection import connect_option, list_consent_options, settle_consent
 from dmsweb.cli.node.machine import propose_onboarding
 from dmsweb.client import answers
 from node.pages.rules.states import derive_site_state, get_state_label
