@@ -24,11 +24,10 @@ PIP_LAUNCHER: Final = f'#!/bin/sh\nexec {PYTHON} -m pip "$@"\n'.encode()
 def create_job_environment(uv: Uv, shared: Path, project: Path) -> None:
     """Create the environment, which finds the shared packages, then the project's modules, and then the image's pip."""
     uv.run("venv", "--no-project", "--system-site-packages", "--python", sys.executable, JOB_ENVIRONMENT)
-    lines = [
-        f"import site; site.addsitedir({str(get_site_packages(shared))!r})",
-        f"{project}/src",
-        f"{project}",
-    ]
+    packages = str(get_site_packages(shared))
+    # Python 3.15 runs imports after it has added all paths, the image's too. It warns of a folder that is missing.
+    lines = [packages, f"import site; site.addsitedir({packages!r})"]
+    lines += [str(folder) for folder in (project / "src", project) if folder.is_dir()]
     (get_site_packages(JOB_ENVIRONMENT) / "dms.pth").write_bytes(b"\n".join(map(os.fsencode, lines)))
     for program in [*(shared / "bin").iterdir(), UV]:
         if not (PYTHON.parent / program.name).exists():
