@@ -75,6 +75,14 @@ class Visitor:
             for node in violation["nodes"][:3]
         ]
 
+    def list_overflowing_buttons(self) -> list[str]:
+        """Return the labels that are wider than their buttons."""
+        self.page.wait_for_load_state()
+        labels: list[str] = self.page.locator(".btn").evaluate_all(
+            "all => all.filter(button => button.scrollWidth > button.offsetWidth).map(button => button.innerText)"
+        )
+        return labels
+
     def overflow(self) -> int:
         """Return by how many pixels the page is wider than the window, or a table wider than its card."""
         self.page.wait_for_load_state()

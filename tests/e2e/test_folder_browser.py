@@ -87,6 +87,9 @@ def test_project_runs_fails_and_continues_with_corrected_files(window: Visitor, 
     wait_for_status(window.site, job, "Failed")
 
     (folder / "train.py").write_text(train)
+    page.set_viewport_size({"width": 390, "height": 900})
+    expect(page.get_by_role("link", name="Continue with corrected files")).to_be_visible()
+    assert window.list_overflowing_buttons() == []
     page.get_by_role("link", name="Continue with corrected files").click()
     expect(page.get_by_role("button", name="Continue", exact=True)).to_be_disabled()
     page.set_input_files("#folder-input", folder)
