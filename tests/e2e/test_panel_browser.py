@@ -77,3 +77,14 @@ def test_quotas_and_rights_are_set_in_the_panel(window: Visitor) -> None:
     page.get_by_role("button", name="Revoke").click()
     page.get_by_role("dialog").get_by_role("button", name="Revoke").click()
     expect(page.get_by_role("status").first).to_contain_text("is revoked")
+
+
+def test_list_marks_its_current_page(window: Visitor) -> None:
+    for _ in range(13):  # a page has 25 rows, and each call is audited
+        window.site.ask("/dms/role/set", Name="reader", Capabilities=["/dms/deployment"])
+        window.site.ask("/dms/role/remove", Name="reader")
+    pages = window.open("/admin/capabilities/auditentry/?p=2").get_by_role(
+        "navigation", name="Pages", exact=True
+    )
+    expect(pages.get_by_text("2", exact=True)).to_have_css("font-weight", "700")
+    expect(pages.get_by_text("1", exact=True)).not_to_have_css("font-weight", "700")
