@@ -17,6 +17,7 @@ import time
 from collections.abc import Callable
 from contextlib import nullcontext
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -146,13 +147,9 @@ def _storm(world: World, made: Plan, report: Report) -> None:
             world.said(f"round {number + 1}")
             begun = time.monotonic()
             steps: list[tuple[float, Callable[[], None]]] = [
-                (submission.at_s, lambda submission=submission: submitter.begin(submission))  # type: ignore[misc]
-                for submission in part.submissions
+                (submission.at_s, partial(submitter.begin, submission)) for submission in part.submissions
             ]
-            steps += [
-                (injection.at_s, lambda injection=injection: world.inject(injection))  # type: ignore[misc]
-                for injection in part.injections
-            ]
+            steps += [(injection.at_s, partial(world.inject, injection)) for injection in part.injections]
             for at_s, step in sorted(steps, key=lambda pair: pair[0]):
                 time.sleep(max(0.0, begun + at_s - time.monotonic()))
                 step()

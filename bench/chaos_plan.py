@@ -1,6 +1,7 @@
 """What a run of chaos does, from its seed alone: what is submitted, what is broken, and when. Pure."""
 
 import random
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -86,7 +87,7 @@ def _moment(chance: random.Random) -> float:
 
 
 def _submission(chance: random.Random, kind: str, name: str) -> Submission:
-    made = {
+    builders: dict[str, Callable[[], dict[str, Any]]] = {
         "task": lambda: {"one": _one(f"echo {name}; sleep {chance.uniform(0.5, 5):.1f}")},
         "chain": lambda: {
             "first": _one(f"echo first; sleep {chance.uniform(0.5, 3):.1f}"),
@@ -109,7 +110,8 @@ def _submission(chance: random.Random, kind: str, name: str) -> Submission:
             "one": _one(f"echo {name}; sleep {chance.uniform(0.5, 5):.1f}", executor="process")
         },
         "cancelled": lambda: {"one": _one("sleep 3600", kind="service")},
-    }[kind]()
+    }
+    made = builders[kind]()
     right = {
         "task": {"Completed"},
         "chain": {"Completed"},

@@ -238,7 +238,7 @@ class Node(Recorded):
         help_text="When the drain stops the workloads that are still on the node. Empty: no deadline.",
     )
 
-    objects = OwnNodes()  # type: ignore[misc, assignment]
+    objects = OwnNodes()  # type: ignore[misc]
     known = RecordedRows.as_manager()
 
     def __str__(self) -> str:

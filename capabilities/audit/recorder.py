@@ -86,7 +86,7 @@ class ChangeRecorder:
             [(model, row, sides) for model, _, row, sides in rows[: NUMBERS.audit_changes_max_rows]]
         )
         for position, (model, key, row, sides) in enumerate(rows):
-            entry = {"object": model._meta.model_name, "key": key}
+            entry: dict[str, Any] = {"object": model._meta.model_name, "key": key}
             entry |= self._describe_row(model, key, row, sides) | {
                 side: _serialize_state(model, sides[side]) for side in SIDES
             }

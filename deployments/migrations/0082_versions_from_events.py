@@ -22,7 +22,7 @@ def create_final_versions(apps: Any, schema_editor: Any) -> None:
         allocation, data = event.allocation, event.data
         # Releases before 0.6 did not record the attempt. Their last event is about the last one that has ended.
         attempt = data.get("attempt") or max(1, allocation.attempt - (allocation.status not in ENDED))
-        facts = [*(data.get("omissions") or []), *[{}] * len(data.get("left_out", []))]
+        facts: list[Any] = [*(data.get("omissions") or []), *[{}] * len(data.get("left_out", []))]
         versions.update_or_create(
             allocation=allocation,
             attempt=attempt,

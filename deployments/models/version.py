@@ -76,7 +76,8 @@ class Version(models.Model):
 
     def save(self, **options: Any) -> None:
         """Insert the version. Saving it a second time raises a database error."""
-        super().save(**options | {"force_insert": True})
+        options["force_insert"] = True
+        super().save(**options)
 
 
 class Update(StatedReason):

@@ -1,4 +1,6 @@
 # Generated from docs/openapi.json by `manage.py answers`. Do not edit it.
+# There are too many overloads for mypy to compare each pair. No path is in two of them.
+# mypy: disable-error-code="performance-limit"
 
 from collections.abc import Callable, Mapping
 from typing import Any, Literal, NotRequired, Protocol, TypedDict, overload

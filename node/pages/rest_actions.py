@@ -258,6 +258,6 @@ def _build_body_model(request: type[Message], without: tuple[str, ...]) -> type[
         if name not in without:
             parts = field.asdict()
             kept = {key: value for key, value in parts["attributes"].items() if "alias" not in key}
-            declared = (parts["annotation"], *parts["metadata"], Field(**kept))
+            declared: Any = (parts["annotation"], *parts["metadata"], Field(**kept))
             fields[name] = Annotated[declared]
     return create_model(f"{request.__name__.removesuffix('Request')}Body", __base__=Message, **fields)

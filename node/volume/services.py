@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from datetime import datetime
+from uuid import UUID
 
 from django.db import transaction
 from django.db.models import Q, Sum
@@ -63,7 +64,7 @@ def start_volume_charge(key: int, allocation_id: str) -> None:
         row.save(update_fields=["charges"])
 
 
-def settle_volume_charges(allocation_ids: Iterable[str], node_ids: Iterable[object]) -> None:
+def settle_volume_charges(allocation_ids: Iterable[str], node_ids: Iterable[UUID]) -> None:
     """End the charges of these allocations. What they left in volumes then counts by itself."""
     ids = set(allocation_ids)
     busy = Volume.objects.filter(node__in=list(node_ids)).exclude(charges={}).order_by("pk")

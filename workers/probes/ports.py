@@ -33,7 +33,7 @@ def list_site_ports() -> dict[int, str]:
     # A host that does not lead keeps the port of its own Redis free.
     own_host, _, own_port = os.environ.get("DMS_BROKER_LISTEN", "").rpartition(":")
     for host, port, purpose in (
-        *((*server, "the database of this site") for server in servers),
+        *((name, number, "the database of this site") for name, number in servers),
         (own_host.strip("[]"), own_port, "the Redis of this site"),
         (broker.hostname, broker.port, "the Redis of this site"),
     ):

@@ -162,7 +162,9 @@ class SummaryLoader:
             is_reading = known.is_reading or _are_results_due(allocation)
             return replace(known, notes=[AWAITED, *known.notes], is_reading=is_reading), False
         if has_ended and results.reader is None:
-            versions = ResultsVersion.objects.filter(pk__in=[source.version_id], digest="")
+            versions = ResultsVersion.objects.filter(
+                pk__in=[source.version_id] if source.version_id else [], digest=""
+            )
             notes = [DELETED] if versions.filter(size_bytes__gt=0).exists() else []
             return RunSummary(notes=notes), versions.exists()
         metrics = load_job_metrics(results)

@@ -87,7 +87,7 @@ def page_received_bid_requests(
 
 
 def _count_bids_by_request(rows: Iterable[BidRequest]) -> dict[int, dict[str, Any]]:
-    verdicts: dict[str, object] = {name: Count("pk", filter=Q(verdict=name)) for name in Bid.Verdict.values}
+    verdicts = {name: Count("pk", filter=Q(verdict=name)) for name in Bid.Verdict.values}
     lines = (
         Bid.objects.filter(request__in=rows)
         .order_by()

@@ -214,7 +214,7 @@ def request_preview_bids(
     """Ask a site for bids that bind nobody, in a thread. Return the site with its answers, or with why it has none."""
     # A site finds the instances of a deployment by its id.
     key = requested.claimant.holder.deployment_id or PLAN_ENSEMBLE_ID
-    document = requested.document(key, 0) | {"Plan": True, **predecessors}
+    document: dict[str, Any] = requested.document(key, 0) | {"Plan": True, **predecessors}
     keys = map_peer_signing_keys(peer)
     items = [item for item in document["Request"] if item["V1"].get("Peer", "") in {"", *keys}]
     try:

@@ -57,7 +57,8 @@ class OutgoingJobReport:
         return digest[:HASH_LENGTH] != last_digest[:HASH_LENGTH] if is_recent else digest != last_digest
 
     def _hash_without(self, *fields: str) -> str:
-        document = self.state.wire() | {"Sequence": 0}
+        document = self.state.wire()
+        document["Sequence"] = 0
         for instance in document["Allocations"]:
             for field in fields:
                 instance.pop(field, None)

@@ -1,6 +1,7 @@
 """Images that a person may see, and what uses them."""
 
 from collections.abc import Sequence
+from uuid import UUID
 
 from django.db.models import CharField, OuterRef, Q, QuerySet, Subquery, Value
 from django.db.models.functions import Concat
@@ -136,7 +137,7 @@ def collect_image_references(images: Sequence[Image], identity: Identity) -> dic
         else StorageConsumers(others=len(row.containers))
         for row in images
     }
-    nodes: dict[object, dict[str, Image]] = {}
+    nodes: dict[UUID, dict[str, Image]] = {}
     for row in images:
         nodes.setdefault(row.node_id, {})[row.image_id] = row
     rows = Allocation.objects.filter(node__in=list(nodes), executor__in=list_container_image_executors())

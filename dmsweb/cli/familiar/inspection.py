@@ -1,5 +1,7 @@
 """`compose config`, `port` and `top`: the verbs of Compose that only look."""
 
+from typing import Any
+
 import click
 lazy import yaml
 
@@ -34,7 +36,7 @@ def config(session: Session, section: str | None, quiet: bool) -> None:
         session, SourceOptions(project.files, project.profiles, project.env_files), Uploads(), strict=False
     )
     outline = project.load_outline(session)
-    model = tree_to_json(outline.tree) if outline.tree else {}
+    model: dict[str, Any] = tree_to_json(outline.tree) if outline.tree else {}
     model = {"name": project.name or outline.name} | {
         key: value for key, value in model.items() if key != "name"
     }

@@ -22,7 +22,7 @@ _MAX_KEY_BYTES = 16_384
 # The name of the node's own key, which a running site keeps in memory.
 NODE_KEY = "dms"
 
-key = create_command_group(
+key: click.Group = create_command_group(
     "key", help="Manage keys in the keystore and on a hardware wallet; needs no running site."
 )
 

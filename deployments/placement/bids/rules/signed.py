@@ -7,7 +7,7 @@ signature. The original has no refusals. The host key of a site signs for every 
 
 import base64
 import binascii
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from itertools import chain, repeat
@@ -119,7 +119,7 @@ class BidTerms:
             {str(key): str(value)[:40] for key, value in dict(body.get(name) or {}).items()}
             for name in ("Price", "Rates")
         )
-        gpu_details = chain(body.get("GPUDetails") or (), repeat({}))
+        gpu_details: Iterable[Any] = chain(body.get("GPUDetails") or (), repeat({}))
         return cls(
             price=price,
             rates=rates,

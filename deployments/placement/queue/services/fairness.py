@@ -53,7 +53,7 @@ def accumulate_group_usage(now: datetime) -> None:
         if last:
             hours = hours.filter(hour__gte=last)
         sums: Iterable[Any] = (
-            hours.order_by().values("hour", "team_id", "owner_id").annotate(*map(Sum, AMOUNTS))
+            hours.order_by().values("hour", "team_id", "owner_id").annotate(*(Sum(name) for name in AMOUNTS))
         )
         touched = {}
         for line in sums:

@@ -74,7 +74,7 @@ class PreStartHook(LifecycleHook):
         return self
 
 
-def make_hook_list_type(kind: type[field_types.Inner]) -> FieldType[tuple[field_types.Inner, ...]]:
+def make_hook_list_type[Inner: Record](kind: type[Inner]) -> FieldType[tuple[Inner, ...]]:
     """A list of hooks."""
     list_type = field_types.record_list(kind, hint="write `- cmd: [..]` for each hook")
     return field_types.with_max_length(
