@@ -198,14 +198,13 @@ SOCIALACCOUNT_PROVIDERS = {
     }
 }
 # These win over the stored mail server. Without any, no e-mail is sent or printed: its links let people log in.
-EMAIL_HOST = env_text("DMS_EMAIL_HOST")
-EMAIL_PORT = env_int("DMS_EMAIL_PORT", 587)
-EMAIL_HOST_USER = env_text("DMS_EMAIL_USER")
-EMAIL_HOST_PASSWORD = env_text("DMS_EMAIL_PASSWORD")
-EMAIL_USE_TLS = env_bool("DMS_EMAIL_TLS", True)
+DMS_EMAIL_HOST = env_text("DMS_EMAIL_HOST")
+DMS_EMAIL_PORT = env_int("DMS_EMAIL_PORT", 587)
+DMS_EMAIL_USER = env_text("DMS_EMAIL_USER")
+DMS_EMAIL_PASSWORD = env_text("DMS_EMAIL_PASSWORD")
+DMS_EMAIL_TLS = env_bool("DMS_EMAIL_TLS", True)
 DMS_APPRISE_SCHEMES = env_text("DMS_APPRISE_SCHEMES")
-EMAIL_TIMEOUT = 10
-EMAIL_BACKEND = "dmsweb.accounts.mail.SiteMail"
+MAILERS = {"default": {"BACKEND": "dmsweb.accounts.mail.SiteMail"}}
 DEFAULT_FROM_EMAIL = env_text("DMS_EMAIL_FROM", f"dms@{_public.hostname or 'localhost'}")
 LOGIN_URL = "/login/"
 LOGIN_REDIRECT_URL = "/"

@@ -79,7 +79,9 @@ def _list_relation_names(model: type[models.Model]) -> list[str]:
 def _select_rows_for_names(model: type[models.Model], keys: set[object]) -> models.QuerySet[Any]:
     """Return rows with those that they refer to, and without their long columns."""
     relations = _list_relation_names(model)
-    rows = model._base_manager.filter(pk__in=keys).select_related(*relations)
+    rows = model._base_manager.filter(pk__in=keys)
+    if relations:
+        rows = rows.select_related(*relations)
     return rows.defer(*(name for name in getattr(model, "not_recorded", ()) if name not in relations))
 
 

@@ -19,15 +19,13 @@ SITE_BACKEND = "dmsweb.accounts.mail.SiteMail"
 CONSOLE = "django.core.mail.backends.console.EmailBackend"
 # On this port, servers expect TLS from the first byte and know no STARTTLS.
 TLS_PORT = 465
+TIMEOUT_S = 10
 
 
 def can_send_mail() -> bool:
     """Say whether this site can send e-mail."""
-    return (
-        EffectiveSettings().has("mail_host")
-        if settings.EMAIL_BACKEND == SITE_BACKEND
-        else settings.EMAIL_BACKEND != CONSOLE
-    )
+    backend: str = settings.MAILERS["default"]["BACKEND"]
+    return EffectiveSettings().has("mail_host") if backend == SITE_BACKEND else backend != CONSOLE
 
 
 def resolve_mail_sender(values: EffectiveSettings) -> str:
@@ -44,12 +42,14 @@ def build_mail_connection(values: EffectiveSettings) -> EmailBackend:
     """Return the connection to the mail server; it is not open yet."""
     port, encrypted = int(values["mail_port"]), bool(values["mail_tls"])
     return EmailBackend(
+        alias="default",  # without one, Django reads the deprecated EMAIL_* settings
         host=values.text("mail_host"),
         port=port,
         username=values.text("mail_user"),
         password=values.text("mail_password"),
         use_tls=encrypted and port != TLS_PORT,
         use_ssl=encrypted and port == TLS_PORT,
+        timeout=TIMEOUT_S,
     )
 
 
@@ -60,9 +60,7 @@ class SiteMail(BaseEmailBackend):
         """Send the mails and return their number. Without a server, log the subject of each, never its text."""
         values = EffectiveSettings()
         if values.has("mail_host"):
-            server = build_mail_connection(values)
-            server.fail_silently = self.fail_silently
-            return server.send_messages(email_messages)
+            return build_mail_connection(values).send_messages(email_messages)
         for email in email_messages:
             logger.warning(
                 "an e-mail was not sent, because Settings has no mail server and DMS_EMAIL_HOST is not set: %s",

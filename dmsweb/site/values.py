@@ -38,12 +38,12 @@ SETTINGS: Final = {
         # No variable sets the mode, because only a person can consent.
         SettingDefinition("connection_mode", variable=""),
         SettingDefinition("relay_urls", "DMS_RELAY_URLS"),
-        SettingDefinition("mail_host", "DMS_EMAIL_HOST", "EMAIL_HOST"),
-        SettingDefinition("mail_port", "DMS_EMAIL_PORT", "EMAIL_PORT", "mail_host"),
-        SettingDefinition("mail_tls", "DMS_EMAIL_TLS", "EMAIL_USE_TLS", "mail_host"),
-        SettingDefinition("mail_user", "DMS_EMAIL_USER", "EMAIL_HOST_USER", "mail_host"),
+        SettingDefinition("mail_host", "DMS_EMAIL_HOST", "DMS_EMAIL_HOST"),
+        SettingDefinition("mail_port", "DMS_EMAIL_PORT", "DMS_EMAIL_PORT", "mail_host"),
+        SettingDefinition("mail_tls", "DMS_EMAIL_TLS", "DMS_EMAIL_TLS", "mail_host"),
+        SettingDefinition("mail_user", "DMS_EMAIL_USER", "DMS_EMAIL_USER", "mail_host"),
         SettingDefinition(
-            "mail_password", "DMS_EMAIL_PASSWORD", "EMAIL_HOST_PASSWORD", "mail_host", secret=True
+            "mail_password", "DMS_EMAIL_PASSWORD", "DMS_EMAIL_PASSWORD", "mail_host", secret=True
         ),
         SettingDefinition("mail_from", "DMS_EMAIL_FROM", "DEFAULT_FROM_EMAIL", "mail_host"),
         SettingDefinition("apprise_schemes", "DMS_APPRISE_SCHEMES", "DMS_APPRISE_SCHEMES"),

@@ -47,7 +47,7 @@ def collect_router_reports(deployment: Deployment, job: Job) -> list[dict[str, A
     """Return the reports of a job's nodes, as they travel; None if it is in no network."""
     if not deployment.has_subnet:
         return None
-    rows = deployment.routers.exclude(report=None).order_by("pk")
+    rows = deployment.routers.filter(report__isnull=False).order_by("pk")
     reports: dict[str, Any] = dict(rows.values_list("node__peer_id", "report"))
     for key in load_subnet_machines(deployment) if job.plan_fault else ():
         reports[key] = reports.get(key, Report(member=key).model_dump(mode="json")) | {

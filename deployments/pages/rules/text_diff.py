@@ -3,8 +3,9 @@
 import re
 from dataclasses import dataclass, field
 from difflib import SequenceMatcher
-from os.path import commonprefix
 from typing import Final
+
+from capabilities.rules.sequences import count_common_prefix
 
 CONTEXT: Final = 3
 ROWS_MAX: Final = 1_000
@@ -38,8 +39,8 @@ class DiffRow:
     def pieces(self) -> tuple[str, str, str]:
         """The text before the words that differ from `other`, these words, and the rest."""
         own, other = WORDS.findall(self.text), WORDS.findall(self.other)
-        begin = len(commonprefix([own, other]))
-        end = len(own) - len(commonprefix([own[begin:][::-1], other[begin:][::-1]]))
+        begin = count_common_prefix(own, other)
+        end = len(own) - count_common_prefix(own[begin:][::-1], other[begin:][::-1])
         if not "".join(own[:begin] + own[end:]).strip():
             return self.text, "", ""
         return "".join(own[:begin]), "".join(own[begin:end]), "".join(own[end:])

@@ -200,7 +200,7 @@ def list_file_digests_in_use(*, with_results: bool = True) -> set[str]:
     results.update(filter(None, resuming.values_list("checkpoint", flat=True)))
     if with_results:
         results.update(list_versions_to_keep(deployments).order_by().values_list("digest", flat=True))
-    first = Deployment.objects.filter(EXPECTED_TO_RUN).exclude(first_checkpoints=None)
+    first = Deployment.objects.filter(EXPECTED_TO_RUN, first_checkpoints__isnull=False)
     results.update(
         digest for row in first.only("first_checkpoints") for digest in (row.first_checkpoints or {}).values()
     )

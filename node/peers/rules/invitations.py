@@ -9,7 +9,7 @@ must still sign with the inviting site's key.
 """
 
 import json
-from base64 import urlsafe_b64decode, urlsafe_b64encode
+from base64 import b64decode, urlsafe_b64encode
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Any, Self
@@ -216,7 +216,8 @@ def _pack(text: str) -> str:
 
 
 def _unpack(packed: str) -> bytes:
-    return urlsafe_b64decode(packed + "=" * (-len(packed) % 4))
+    # This skips all foreign characters. `urlsafe_b64decode` warns about "+" and "/".
+    return b64decode(packed, altchars=b"-_", validate=False, padded=False, ignorechars=b"")
 
 
 def _parse_endpoint(url: str) -> EndpointAddress | None:

@@ -56,7 +56,7 @@ def _find_moved_site(url: str) -> Destination | None:
 
     Only a hello may go there. Any other message for this address is meant for the owner of its name.
     """
-    for pin in {peer.pin for peer in Peer.objects.exclude(record=None) if peer.pin}:
+    for pin in {peer.pin for peer in Peer.objects.filter(record__isnull=False) if peer.pin}:
         try:
             return resolve_site_url(url, pin)
         except Unreachable as error:

@@ -174,7 +174,9 @@ def resolve_site_url(text: str, pin: str = "") -> Destination:
     """Return the site at an address. Without a `pin`, expect the certificate of the peer that is known there."""
     address = validate_site_url(text, allow_http=True)
     if not pin:
-        pin = next((peer.pin for peer in Peer.objects.exclude(record=None) if address in peer.addresses), "")
+        pin = next(
+            (peer.pin for peer in Peer.objects.filter(record__isnull=False) if address in peer.addresses), ""
+        )
     response = get_transport(address).handle(
         append_certificate_pin(address, pin), NUMBERS.peer_connect_timeout_s
     )

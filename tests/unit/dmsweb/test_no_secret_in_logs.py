@@ -100,7 +100,7 @@ def test_very_long_log_line_is_formatted() -> None:
 
 @ROWS
 def test_password_reset_without_a_mail_server_logs_no_link(people, settings, caplog, capfd) -> None:
-    settings.EMAIL_BACKEND = "dmsweb.accounts.mail.SiteMail"
+    settings.MAILERS = {"default": {"BACKEND": "dmsweb.accounts.mail.SiteMail"}}
     people.bob.email = "bob@example.org"
     people.bob.save()
     page = Client().post("/account/password/reset/", {"email": "bob@example.org"}, follow=True)
@@ -114,7 +114,7 @@ def test_password_reset_without_a_mail_server_logs_no_link(people, settings, cap
 
 @ROWS
 def test_page_does_not_claim_to_send_confirmation_without_a_mail_server(people, settings) -> None:
-    settings.EMAIL_BACKEND = "dmsweb.accounts.mail.SiteMail"
+    settings.MAILERS = {"default": {"BACKEND": "dmsweb.accounts.mail.SiteMail"}}
     client = Client()
     client.post(create_login_link(people.bob))
     client.post("/account/email/", {"email": "bob@example.org", "action_add": ""})

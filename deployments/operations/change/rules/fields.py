@@ -1,7 +1,6 @@
 """The members in which two documents differ, with values that may be shown."""
 
 import json
-import os
 import re
 import shlex
 from collections.abc import Iterator, Mapping
@@ -9,6 +8,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from capabilities.audit.rules import CREDENTIALS
+from capabilities.rules.sequences import count_common_prefix
 from capabilities.rules.variables import parse_variables
 from deployments.spec.ensemble.secrets import LOGIN, REFERENCE_FIELD, VARIABLES
 from deployments.spec.ensemble.text.placeholders import SECRET
@@ -84,9 +84,9 @@ def diff_fields(
 
 def _cut_excerpts(*texts: str | None) -> Iterator[str | None]:
     """Yield the texts, each cut to a length that people read. The first word that differs stays in view."""
-    same = os.path.commonprefix([text or "" for text in texts])
-    is_long = any(len(text or "") > VALUE_MAX for text in texts) and len(same) > VALUE_MAX // 2
-    start = len(same) - VALUE_MAX // 4 if is_long and len(set(texts)) > 1 else 0
+    same = count_common_prefix(*(text or "" for text in texts))
+    is_long = any(len(text or "") > VALUE_MAX for text in texts) and same > VALUE_MAX // 2
+    start = same - VALUE_MAX // 4 if is_long and len(set(texts)) > 1 else 0
     for text in texts:
         if text is not None:
             text = (

@@ -245,7 +245,7 @@ def test_email_page_does_not_promise_notifications(people):
 
 def test_password_reset_page_says_when_the_site_sends_no_email(people, settings):
     assert b"Send the link" in Client().get("/account/password/reset/").content
-    settings.EMAIL_BACKEND = "django.core.mail.backends.console.EmailBackend"
+    settings.MAILERS = {"default": {"BACKEND": "django.core.mail.backends.console.EmailBackend"}}
     page = Client().get("/account/password/reset/").content
     assert b"This site sends no e-mail" in page
     assert b"Send the link" not in page

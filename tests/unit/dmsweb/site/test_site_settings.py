@@ -68,7 +68,7 @@ class Smtp(socketserver.StreamRequestHandler):
 
 @pytest.fixture
 def smtp(settings):
-    settings.EMAIL_BACKEND = SITE_BACKEND
+    settings.MAILERS = {"default": {"BACKEND": SITE_BACKEND}}
     with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Smtp) as server:
         server.letters, server.daemon_threads = [], True
         server.fields = {"mail_host": "127.0.0.1", "mail_port": server.server_address[1], "mail_user": "dms"}
@@ -127,7 +127,7 @@ def test_environment_overrides_stored_settings_and_makes_them_read_only(people, 
     ask(people, address="https://stored.example.org", mail_host="stored.example.org", mail_password=PASSWORD)
     for variable, name, value in (
         ("DMS_PUBLIC_URL", "DMS_PUBLIC_URL", "http://given.example.org"),
-        ("DMS_EMAIL_HOST", "EMAIL_HOST", "given.example.org"),
+        ("DMS_EMAIL_HOST", "DMS_EMAIL_HOST", "given.example.org"),
     ):
         monkeypatch.setenv(variable, value)
         setattr(settings, name, value)

@@ -31,7 +31,7 @@ def secret(people: People, hooks: WebhookReceiver) -> str:
 
 @pytest.fixture
 def mails(people: People, settings: Any) -> Iterator[MailReceiver]:
-    settings.EMAIL_BACKEND = SITE_BACKEND
+    settings.MAILERS = {"default": {"BACKEND": SITE_BACKEND}}
     User.objects.filter(username="bob").update(email="bob@example.org")
     with MailReceiver() as receiver:
         ask(people, "alice", "/dms/site/settings/set", address="https://lab.example", **receiver.settings)

@@ -131,7 +131,8 @@ def listen(site: LocalSite, hooks: WebhookReceiver) -> dict[str, str]:
 def test_each_notice_kind_is_delivered_after_an_outage_and_retries_keep_the_id(
     site: LocalSite, settings, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    settings.EMAIL_BACKEND, settings.FIREWALL = SITE_BACKEND, False
+    settings.MAILERS = {"default": {"BACKEND": SITE_BACKEND}}
+    settings.FIREWALL = False
     monkeypatch.setenv(ALLOWED_VARIABLE, HOST)
     with WebhookReceiver() as hooks, MailReceiver() as mails:
         ask(site.root, "/dms/site/settings/set", **mails.settings)
