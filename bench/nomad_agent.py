@@ -6,7 +6,6 @@ that has only loopback, and the threads that call its API enter that namespace.
 Its configuration also turns off those requests, and the removal of unused images and containers.
 """
 
-import ctypes
 import os
 import shutil
 import subprocess
@@ -26,7 +25,6 @@ API = "http://127.0.0.1:4646/v1"
 CORE_MHZ = 2000
 # The command must ask this agent, whatever NOMAD_ADDR or a proxy of the caller says.
 NO_SETTINGS = {"PATH": os.environ.get("PATH", os.defpath)}
-CLONE_NEWNET = 0x40000000
 # The empty line says that the namespace exists.
 BEGIN = 'ip link set lo up && echo && exec nomad agent -config "$0/agent.hcl" -data-dir "$0/data" >&2'
 # The agent offers what `BenchSite.onboard` offers, and stores its state on disk as a site does.
@@ -86,8 +84,7 @@ def time_command(command: list[str], environment: Mapping[str, str]) -> float:
 def _enter_process_network(pid: int) -> None:
     """Move the calling thread into the network namespace of a process."""
     with Path(f"/proc/{pid}/ns/net").open("rb") as namespace:
-        if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), CLONE_NEWNET):
-            raise OSError(ctypes.get_errno(), "cannot enter the network namespace of Nomad")
+        os.setns(namespace, os.CLONE_NEWNET)
 
 
 class Agent:

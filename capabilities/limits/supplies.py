@@ -16,12 +16,12 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
+from itertools import batched
 
 from django.core.cache import cache
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.limits.locks import hold_cache_lock
-from capabilities.rules.batches import split_into_batches
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.supplies import Holder, Holdings, Release, Supply
 
@@ -176,7 +176,7 @@ class SharedSupply(Supply):
                 if time.monotonic() >= due:
                     groups, due = list(self._leased), time.monotonic() + every_s
             try:
-                for batch in split_into_batches(groups, BATCH):
+                for batch in batched(groups, BATCH, strict=False):
                     with hold_cache_lock(self.setting):
                         self._write_leases(self._read_other_leases(batch))
             except Exception:

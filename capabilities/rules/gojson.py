@@ -24,7 +24,7 @@ from capabilities.rules.refusal import Refusal
 
 UINT64_MAX = (1 << 64) - 1
 INT64_MAX = (1 << 63) - 1  # the largest number that a database column can hold
-# Since Python 3.12, `json` reads more levels than recursive Python code can visit.
+# `json` reads more levels than recursive Python code can visit.
 DEPTH_MAX = 900
 
 _special = re.compile('[\x00-\x1f"\\\\<>&\u2028\u2029\ud800-\udfff]')

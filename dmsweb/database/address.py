@@ -108,7 +108,7 @@ def parse_libpq_servers(hosts: str, ports: str) -> tuple[DatabaseServer, ...]:
             f"DATABASE_URL names {len(numbers)} ports for {len(names)} hosts; give one, or one for each"
         )
     return tuple(
-        map(DatabaseServer, names, numbers * len(names) if len(numbers) == 1 else numbers, strict=False)
+        map(DatabaseServer, names, numbers * len(names) if len(numbers) == 1 else numbers, strict=True)
     )
 
 

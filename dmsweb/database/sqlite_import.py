@@ -1,6 +1,7 @@
 """Moves a site from SQLite to PostgreSQL, when further machines are to share its database."""
 
 from collections.abc import Iterator, Sequence
+from itertools import batched
 from pathlib import Path
 from typing import Any
 
@@ -8,7 +9,6 @@ from django.apps import apps
 from django.conf import settings
 from django.db import DataError, connections, models, transaction
 
-from capabilities.rules.batches import split_into_batches
 from capabilities.rules.refusal import Refusal
 from dmsweb.database.schema import migrate_if_needed
 from dmsweb.setup.completeness import require_matching_home
@@ -58,7 +58,7 @@ def _build_sqlite_settings(file: Path) -> dict[str, Any]:
 def _read_batches(model: type[models.Model]) -> Iterator[Sequence[Any]]:
     alias = _format_sqlite_alias(getattr(model, "database", NEW))
     rows = model._base_manager.using(alias).order_by("pk").iterator(AT_ONCE)
-    return split_into_batches(rows, AT_ONCE)
+    return batched(rows, AT_ONCE, strict=False)
 
 
 def _write(model: type[models.Model], rows: Sequence[Any]) -> None:

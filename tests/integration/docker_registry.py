@@ -24,7 +24,7 @@ from tests.support.engine import make_busybox_tar
 from tests.support.require import require
 from tests.support.services import find_free_port
 
-# bcrypt of "secret", cheapest cost: the registry knows no other hash, and Python 3.13 cannot make one.
+# bcrypt of "secret", cheapest cost: the registry knows no other hash, and Python cannot make one.
 HTPASSWD = "user:$2b$04$OQ1Xzf63OcwUX5OPk41bS.9dglVcixc1cElNsit/I9NGErJpIf7YG\n"
 CONFIG = """
 version: 0.1

@@ -1,6 +1,5 @@
 """Work inside a network namespace that a test has made: commands, the test's own thread, and mock servers."""
 
-import ctypes
 import os
 import selectors
 import socket
@@ -13,7 +12,6 @@ from pathlib import Path
 
 from dmsweb.testbed.shell import PATH, build_netns_prefix, run_program
 
-CLONE_NEWNET = 0x40000000
 MOCK_PORT = 8080
 
 
@@ -66,11 +64,11 @@ class Namespace:
     def entered(self) -> Iterator[None]:
         """Put this thread into it. Sockets, threads and processes that the block creates stay there."""
         with Path("/proc/thread-self/ns/net").open() as own, Path("/run/netns", self.name).open() as other:
-            _enter(other.fileno())
+            os.setns(other, os.CLONE_NEWNET)
             try:
                 yield
             finally:
-                _enter(own.fileno())
+                os.setns(own, os.CLONE_NEWNET)
 
     @contextmanager
     def running(self, *command: str) -> Iterator[subprocess.Popen[bytes]]:
@@ -117,8 +115,3 @@ def _serve(selector: selectors.BaseSelector) -> None:
 
 def _plain(address: str) -> str:
     return address.removeprefix("::ffff:")
-
-
-def _enter(descriptor: int) -> None:
-    if ctypes.CDLL(None, use_errno=True).setns(descriptor, CLONE_NEWNET):
-        raise OSError(ctypes.get_errno(), "setns failed")

@@ -23,6 +23,7 @@ EXCEPTIONS = {
     "workers/p2p/loop/broadcasts/reader.py",
     "workers/p2p/loop/connections/peer_limits.py",
     "workers/p2p/loop/dht.py",
+    "workers/storage/browse/unpacker.py",
 }
 
 

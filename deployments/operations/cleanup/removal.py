@@ -5,9 +5,10 @@
    killed, the next sweep continues. Deployments that another site still has to stop are deleted after that.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import datetime, timedelta
 from functools import partial
+from itertools import batched
 from typing import Any
 
 from django.db import transaction
@@ -15,7 +16,6 @@ from django.db.models import QuerySet
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.rules.batches import split_into_batches
 from deployments.access.open.publishing import delete_publications
 from deployments.billing.usage.services import store_final_usage
 from deployments.lifecycle.chain.selectors import list_open_waits
@@ -54,7 +54,7 @@ DELETE_BATCH_SIZE = 2_000
 def delete_ended_deployments(keys: Iterable[str], *, actor: str) -> int:
     """Delete the deployments of `keys` that have ended; return their number."""
     # `keys` may be a query that the deletion changes, so it is read first.
-    return sum(_mark_deleted(batch, actor) for batch in split_into_batches(list(keys), MARK_BATCH_SIZE))
+    return sum(_mark_deleted(batch, actor) for batch in batched(list(keys), MARK_BATCH_SIZE, strict=False))
 
 
 def prune_old_deployments(now: datetime) -> int:
@@ -70,7 +70,7 @@ def prune_old_deployments(now: datetime) -> int:
     return delete_ended_deployments(list(expired.values_list("pk", flat=True)), actor="")
 
 
-def _mark_deleted(keys: list[str], actor: str) -> int:
+def _mark_deleted(keys: Sequence[str], actor: str) -> int:
     with transaction.atomic():
         ended = Deployment.objects.filter(pk__in=keys, status__in=states.TERMINAL, delete_wanted=False)
         rows = list(

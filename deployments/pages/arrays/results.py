@@ -7,6 +7,7 @@ import threading
 from collections.abc import Callable, Iterator
 from datetime import datetime
 from functools import partial
+from itertools import batched
 from typing import IO, Final
 
 from django.conf import settings
@@ -16,7 +17,6 @@ from django.utils.http import content_disposition_header
 from django.utils.text import slugify
 
 from capabilities.models import Identity
-from capabilities.rules.batches import split_into_batches
 from capabilities.rules.refusal import Refusal
 from deployments.access.exec.services import EXEC
 from deployments.access.logs.query import LogQuery
@@ -79,7 +79,7 @@ def _iter_archive_entries(
     ended = array.tasks.filter(state__in=ENDED).exclude(deployment=None).order_by("index")
     several = len(deserialize_ensemble(array.ensemble).allocations) > 1
     tries = list(ended.values_list("index", "deployment"))
-    for batch in split_into_batches(tries, BATCH):
+    for batch in batched(tries, BATCH, strict=False):
         indices = {key: index for index, key in batch}
         rows = Allocation.objects.filter(deployment__in=indices, current=True).exclude(attempt=0)
         for row in sorted(

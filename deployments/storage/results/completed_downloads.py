@@ -1,6 +1,7 @@
 """Notes results as fetched when a download of them has been sent to its end."""
 
 from collections.abc import AsyncIterator, Callable, Sequence
+from itertools import batched
 from typing import Final, cast
 
 from asgiref.sync import sync_to_async
@@ -8,7 +9,6 @@ from django.http import HttpResponseBase
 from django.utils import timezone
 
 from capabilities.models import Identity
-from capabilities.rules.batches import split_into_batches
 from deployments.access.sharing.checks import CheckedStream
 from deployments.models import ResultsVersion
 
@@ -17,7 +17,7 @@ BATCH_SIZE: Final = 500
 
 def record_fetched_versions(keys: Sequence[int], identity: Identity) -> None:
     """Note that a person has all files of these versions. That counts only for their own."""
-    for batch in split_into_batches(keys, BATCH_SIZE):
+    for batch in batched(keys, BATCH_SIZE, strict=False):
         versions = ResultsVersion.objects.filter(pk__in=batch, allocation__owner=identity, fetched_at=None)
         versions.update(fetched_at=timezone.now())
 

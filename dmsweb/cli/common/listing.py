@@ -25,7 +25,7 @@ def fit_rows_to_width(rows: Sequence[Sequence[str]], width: int | None) -> list[
     while over > 0 and (widest := max(widths)) > MIN_CELL_WIDTH:
         widths[len(widths) - 1 - widths[::-1].index(widest)] -= 1
         over -= 1
-    return [list(map(_truncate_cell, row, widths, strict=False)) for row in zip(*columns, strict=True)]
+    return [list(map(_truncate_cell, row, widths, strict=True)) for row in zip(*columns, strict=True)]
 
 
 def _truncate_cell(cell: str, width: int) -> str:

@@ -154,7 +154,7 @@ class Output:
 def _align_rows(rows: Sequence[Sequence[str]]) -> list[str]:
     cells = [[cell.replace("\n", " ") for cell in row] for row in rows]
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
-    return ["  ".join(map(str.ljust, row, widths, strict=False)).rstrip() for row in cells]
+    return ["  ".join(map(str.ljust, row, widths, strict=True)).rstrip() for row in cells]
 
 
 def format_reason_line(reason: Any, document_hint: str = "") -> str:

@@ -4,12 +4,11 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
-from itertools import chain, count
+from itertools import batched, chain, count
 from pathlib import Path
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.rules.batches import split_into_batches
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.bundle import CHUNKS_PER_REQUEST_MAX, encode_length_prefix
 from deployments.spec.formats.ignore import PathFilter
@@ -88,7 +87,7 @@ def _fetch_missing_chunks(session: SiteSession, digests: Iterable[str]) -> Itera
     def ask(batch: Iterable[str]) -> list[str]:
         return retry_while_unreachable(lambda: session.call(MISSING, {"Parts": list(batch)}))["Missing"]
 
-    return chain.from_iterable(map(ask, split_into_batches(digests, CHUNKS_PER_REQUEST_MAX)))
+    return chain.from_iterable(map(ask, batched(digests, CHUNKS_PER_REQUEST_MAX, strict=False)))
 
 
 def prepare_upload(

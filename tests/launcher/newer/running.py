@@ -4,7 +4,6 @@ The engine has a network namespace without a way out, and a mount namespace with
 must run in the same network namespace: `NewerEngine.entered`.
 """
 
-import ctypes
 import json
 import os
 import shutil
@@ -29,7 +28,6 @@ DOCKER, PODMAN = "docker-28", "podman"
 ENGINE_VARIABLE = "DMS_TEST_ENGINE"
 START_TIMEOUT_S = 90.0
 STOP_TIMEOUT_S = 30.0
-CLONE_NEWNET = 0x40000000
 # At every /version, Podman asks dpkg for the package of each helper. Ours are in none, and the search takes seconds.
 PREPARE = """
 ip link set lo up
@@ -65,12 +63,12 @@ class NewerEngine:
             Path("/proc/thread-self/ns/net").open() as home,
             Path(f"/proc/{self.pid}/ns/net").open() as there,
         ):
-            _enter_network(there.fileno())
+            os.setns(there, os.CLONE_NEWNET)
             os.environ.update(self.environment)
             try:
                 yield
             finally:
-                _enter_network(home.fileno())
+                os.setns(home, os.CLONE_NEWNET)
                 for name, value in before.items():
                     os.environ.pop(name, None)
                     if value is not None:
@@ -201,9 +199,3 @@ def _end(engine: NewerEngine, process: subprocess.Popen[bytes]) -> None:
                 Path(inner).rmdir()
     if not os.environ.get("DMS_KEEP_TEST_HOME"):
         shutil.rmtree(engine.folder, ignore_errors=True)
-
-
-def _enter_network(descriptor: int) -> None:
-    # Python has os.setns from 3.12 on.
-    if ctypes.CDLL(None, use_errno=True).setns(descriptor, CLONE_NEWNET):
-        raise OSError(ctypes.get_errno(), "cannot enter the network namespace")

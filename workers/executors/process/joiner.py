@@ -10,7 +10,7 @@ The sandbox must not reach anything outside through this process. Other processe
 is not dumpable), and it closes every descriptor except the command's own before the command begins.
 """
 
-import array  # noqa: F401 - socket.send_fds imports it on first use since Python 3.14
+import array  # noqa: F401 - socket.send_fds imports it on first use
 import contextlib
 import ctypes
 import fcntl

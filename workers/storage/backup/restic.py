@@ -20,6 +20,7 @@ from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import cache
+from itertools import batched
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -27,7 +28,6 @@ import psutil
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.backoff import compute_backoff_s
-from capabilities.rules.batches import split_into_batches
 from capabilities.rules.refusal import Refusal
 from node.backup.rules.location import (
     RepositoryAddress,
@@ -167,7 +167,7 @@ class Restic:
 
     def forget(self, snapshots: Sequence[str]) -> None:
         """Delete snapshots. Their data stays until `prune`."""
-        for batch in split_into_batches(snapshots, FORGET_AT_ONCE):
+        for batch in batched(snapshots, FORGET_AT_ONCE, strict=False):
             self._run("forget", "--", *batch)
 
     def prune(self) -> None:

@@ -72,16 +72,10 @@ class StrictTarInfo(tarfile.TarInfo):
     """
 
     @classmethod
-    def frombuf(cls, buf: bytes | bytearray, encoding: str, errors: str) -> Self:
-        """Read a header. Only a block of zeros is the end."""
-        return cls._frombuf(buf, encoding, errors)
-
-    @classmethod
     def _frombuf(cls, buf: bytes | bytearray, encoding: str, errors: str, **options: bool) -> Self:
-        # In newer patch releases of Python, `TarFile` calls this method and bypasses `frombuf`.
-        parse = getattr(super(), "_frombuf", super().frombuf)
+        """Read a header. Only a block of zeros is the end. `TarFile` calls this method and bypasses `frombuf`."""
         try:
-            header: Self = parse(buf, encoding, errors, **options)
+            header: Self = super()._frombuf(buf, encoding, errors, **options)  # type: ignore[misc]
         except tarfile.HeaderError as error:
             if buf.count(0) == tarfile.BLOCKSIZE:
                 raise
@@ -89,6 +83,19 @@ class StrictTarInfo(tarfile.TarInfo):
         if header.size < 0 or (header.type in EXTENDED_HEADER_TYPES and header.size > DESCRIPTION_MAX_BYTES):
             raise _build_archive_error(f"a header has the size {header.size}")
         return header
+
+
+def open_tar_stream(archive: IO[bytes]) -> tarfile.TarFile:
+    """Open an archive for one pass, with strict headers. It does not keep the entries that it has read."""
+    tar: tarfile.TarFile = tarfile.open(  # type: ignore[call-overload]  # noqa: SIM115 - the stubs lack `stream`
+        fileobj=archive,
+        mode="r|",  # its own buffer stays small, because it copies all of that for each header
+        stream=True,
+        tarinfo=StrictTarInfo,
+        encoding="utf-8",
+        errors="surrogateescape",
+    )
+    return tar
 
 
 class Unpacker:
@@ -124,16 +131,8 @@ class Unpacker:
     def unpack(self, archive: IO[bytes], on_progress: Callable[[int], None] = lambda count: None) -> None:
         """Read the archive to its end; `on_progress` hears the number of bytes of each chunk. Fault if it is broken."""
         try:
-            with tarfile.open(
-                fileobj=archive,
-                mode="r|",  # its own buffer stays small, because it copies all of that for each header
-                tarinfo=StrictTarInfo,
-                encoding="utf-8",
-                errors="surrogateescape",
-            ) as tar:
+            with open_tar_stream(archive) as tar:
                 while (info := tar.next()) is not None:
-                    # It would remember them all.
-                    tar.members.clear()  # type: ignore[attr-defined]
                     tar.pax_headers = {}
                     self._unpack_entry(tar, info, on_progress)
             for path, mode, changed in reversed(self._folders):

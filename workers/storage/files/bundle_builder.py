@@ -24,7 +24,7 @@ from deployments.spec.formats.entries import (
 )
 from deployments.spec.formats.repository import Repository
 from workers.storage.browse.tree import FileOperationError
-from workers.storage.browse.unpacker import StrictTarInfo
+from workers.storage.browse.unpacker import open_tar_stream
 from workers.storage.files.store import BundleStore
 
 
@@ -49,13 +49,9 @@ class BundleBuilder:
     def add(self, archive: Iterable[bytes]) -> None:
         """Store what an archive has. Raise InvalidBundleError if it is broken, or too large."""
         try:
-            with (
-                open_chunk_stream(archive) as file,
-                tarfile.open(fileobj=file, mode="r|", tarinfo=StrictTarInfo) as tar,
-            ):
+            with open_chunk_stream(archive) as file, open_tar_stream(file) as tar:
                 while info := tar.next():
                     self._add_entry(info, tar.extractfile(info) if info.isreg() else None)
-                    tar.members.clear()  # type: ignore[attr-defined]
                     tar.pax_headers = {}  # global headers would pile up
         except (tarfile.TarError, FileOperationError) as error:
             raise InvalidBundleError(f"the files have not come whole: {error}") from None

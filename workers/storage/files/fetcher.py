@@ -3,10 +3,10 @@
 import time
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
+from itertools import batched
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.rules.batches import split_into_batches
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation
 from deployments.rules.progress import Progress, build_blocked_progress
@@ -77,7 +77,7 @@ class BundleFetcher:
         return missing
 
     def _fetch_chunks(self, sizes: dict[str, int]) -> None:
-        for batch in split_into_batches(sizes.items(), CHUNKS_PER_REQUEST_MAX):
+        for batch in batched(sizes.items(), CHUNKS_PER_REQUEST_MAX, strict=False):
             self._fetch_batch(dict(batch))
 
     def _fetch_batch(self, sizes: dict[str, int]) -> None:

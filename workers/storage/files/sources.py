@@ -3,10 +3,10 @@
 import base64
 import logging
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import batched
 from typing import Protocol
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.rules.batches import split_into_batches
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation, Job
@@ -75,7 +75,7 @@ def fetch_chunks_from_site(
     """Yield the chunks that a behavior of another site gives: in a stream, or with several messages at a time."""
     messages = (
         data
-        for batch in split_into_batches(groups, NUMBERS.files_asks_at_once)
+        for batch in batched(groups, NUMBERS.files_asks_at_once, strict=False)
         for data in _fetch_in_messages(to, behavior, request, batch)
     )
     # One group fits into the message that would bring the ticket.
@@ -115,6 +115,6 @@ class HostSource:
 
     def fetch(self, digest: str, groups: Sequence[Sequence[str]]) -> Iterator[bytes]:
         """Yield the chunks that the host node sends. They wait in Redis, so each request is small."""
-        for batch in split_into_batches(groups, NUMBERS.files_asks_at_once):
+        for batch in batched(groups, NUMBERS.files_asks_at_once, strict=False):
             chunks = tuple(chunk for group in batch for chunk in group)
             yield from read_node_stream(get_leader_node(), Chunks(self._allocation, digest, chunks))

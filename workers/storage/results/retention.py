@@ -4,13 +4,13 @@ import time
 from collections import defaultdict
 from collections.abc import Iterable
 from datetime import datetime
+from itertools import batched
 from pathlib import Path
 from typing import Final
 
 from django.db.models import F, Q, QuerySet, Sum
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.rules.batches import split_into_batches
 from deployments.lifecycle.allocation.services.checkpoints import iter_saved_results
 from deployments.lifecycle.chain.selectors import list_open_waits
 from deployments.models import Allocation, AllocationAttempt, Array, MetricsSummary, ResultsVersion
@@ -125,7 +125,7 @@ def expire_fetched_versions(now: datetime) -> None:
     expired = select_outputs_to_remove(
         outputs, now=now.timestamp(), most_s=NUMBERS.log_kept_s, max_bytes=max_bytes
     )
-    for keys in split_into_batches([int(output.path.name) for output in expired], BATCH_SIZE):
+    for keys in batched([int(output.path.name) for output in expired], BATCH_SIZE, strict=False):
         versions = ResultsVersion.objects.filter(pk__in=keys)
         bundles = group_bundles(versions)
         versions.update(digest="")  # the row stays, or results from elsewhere would come again

@@ -7,6 +7,7 @@ A bundle gets its file after all its chunks, and loses it before them.
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from datetime import UTC, datetime, timedelta
+from itertools import batched
 from pathlib import Path
 from typing import Final
 
@@ -15,7 +16,6 @@ from django.db.models import QuerySet, Sum
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.rules.batches import split_into_batches
 from deployments.spec.formats.bundle import DATASETS_VOLUME, FILES_VOLUME, compute_chunk_digest
 from node.models import Peer, StoredFile
 from node.storage.rules import DATASETS, UPLOADS
@@ -64,7 +64,7 @@ class StoredChunks:
     def load_chunk_sizes(self, digests: Iterable[str]) -> dict[str, int]:
         """Return the size of those chunks that are there, and keep them for a while."""
         sizes: dict[str, int] = {}
-        for batch in split_into_batches(digests, ROWS_AT_ONCE):
+        for batch in batched(digests, ROWS_AT_ONCE, strict=False):
             rows = self._touch_rows([PARTS + digest for digest in batch])
             sizes |= {name.removeprefix(PARTS): size for name, size in rows.values_list("name", "size_bytes")}
         return sizes
@@ -74,8 +74,8 @@ class StoredChunks:
         if find_current_storage() is None:
             return
         stored_sizes = self.load_chunk_sizes(digests)
-        for batch in split_into_batches(
-            (digest for digest in digests if digest not in stored_sizes), CHUNKS_AT_ONCE
+        for batch in batched(
+            (digest for digest in digests if digest not in stored_sizes), CHUNKS_AT_ONCE, strict=False
         ):
             objects.upload_objects(
                 self.group, [ObjectUpload(PARTS + digest, read(digest)) for digest in batch]
@@ -122,7 +122,7 @@ class StoredChunks:
         obsolete = [
             name for name in rows.values_list("name", flat=True) if not needed(name.removeprefix(PARTS))
         ]
-        for batch in split_into_batches(obsolete, ROWS_AT_ONCE):
+        for batch in batched(obsolete, ROWS_AT_ONCE, strict=False):
             drop_stored_files(rows.filter(name__in=batch))
 
     def _select_rows(self, kind: str) -> QuerySet[StoredFile]:

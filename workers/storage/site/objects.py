@@ -10,6 +10,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
+from itertools import batched
 from pathlib import Path
 from typing import IO, Final
 
@@ -20,7 +21,6 @@ from django.db.models import Q
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.rules.batches import split_into_batches
 from node.storage.models import SiteStorage, StoredFile
 from node.storage.rules import build_object_key
 from node.storage.selectors import find_current_storage, list_stored_files
@@ -209,6 +209,6 @@ def reconcile_stored_objects(storage: SiteStorage) -> int:
     # The listing gets as much time as 4 KiB for each object would.
     run_storage_operations(storage, [check_listing], size_bytes=len(expected) << 12)
     missing = list(expected.values())
-    for batch in split_into_batches(missing, ROWS_AT_ONCE):
+    for batch in batched(missing, ROWS_AT_ONCE, strict=False):
         mark_objects_lost(batch)
     return len(missing)

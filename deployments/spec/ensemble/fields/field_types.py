@@ -258,7 +258,7 @@ def text_map(find_problem: Callable[[str, str], tuple[str, str] | None]) -> Fiel
         else:
             for path, item in reader.read_list(key, hint="write `NAME: VALUE` lines"):
                 name, _, values_by_name[name] = read_item_text(reader.context, item, path).partition("=")
-        for problem in filter(None, map(find_problem, values_by_name, values_by_name.values(), strict=False)):
+        for problem in filter(None, map(find_problem, values_by_name, values_by_name.values(), strict=True)):
             reader.error(key, *problem)
         return values_by_name
 
