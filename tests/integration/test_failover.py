@@ -1,6 +1,7 @@
 """One process and real servers that fall silent, or whose term is over."""
 
 import asyncio
+import errno
 import socket
 from contextlib import closing
 
@@ -63,7 +64,8 @@ def test_a_subscription_whose_socket_has_timed_out_connects_again(tmp_path):
         channel = await layer.new_channel()
         await layer.group_add("pages", channel)
         # The kernel tells asyncio so after its keepalives. To wait for that takes a namespace and 45 s.
-        layer._get_layer()._shards[0]._pubsub.connection._reader.set_exception(TimeoutError())
+        timeout = TimeoutError(errno.ETIMEDOUT, "Connection timed out")
+        layer._get_layer()._shards[0]._pubsub.connection._reader.set_exception(timeout)
         receiving = asyncio.ensure_future(layer.receive(channel))
         async with asyncio.timeout(30):
             while not (await asyncio.wait([receiving], timeout=0.1))[0]:
