@@ -51,7 +51,7 @@ class Provider:
         now = int(time.time())
         claims = {"iss": self.url, "aud": self.client, "sub": self.sub, "nonce": self.nonce}
         claims |= {"iat": now, "exp": now + 300} | self.changed_claims
-        return jwt.encode(claims, self.signs_with or self.key, "RS256", headers={"kid": KEY_ID})
+        return jwt.encode(claims, jwt.Key.load(self.signs_with or self.key, "RS256"), headers={"kid": KEY_ID})
 
     def logout_token(self, **changed: Any) -> str:
         """A logout token for whoever logged in."""
@@ -59,7 +59,7 @@ class Provider:
         claims = {"iss": self.url, "aud": self.client, "sub": self.sub, "iat": now, "exp": now + 120}
         claims |= {"jti": f"{now}", "events": {"http://schemas.openid.net/event/backchannel-logout": {}}}
         given = {name: value for name, value in (claims | changed).items() if value is not None}
-        return jwt.encode(given, self.signs_with or self.key, "RS256", headers={"kid": KEY_ID})
+        return jwt.encode(given, jwt.Key.load(self.signs_with or self.key, "RS256"), headers={"kid": KEY_ID})
 
     def answer(self, path: str) -> Any:
         """Return the document at `path`."""

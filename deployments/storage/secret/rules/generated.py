@@ -44,7 +44,7 @@ def generate_signed_token(name: str, key: bytes, now: datetime) -> str:
         "iat": now,
         "exp": now + _TOKEN_LIFETIME,
     }
-    return jwt.encode(claims, key, algorithm="HS256")
+    return jwt.encode(claims, jwt.Key.load(key, "HS256"))
 
 
 def generate_secret_value(name: str, random: Random) -> str:

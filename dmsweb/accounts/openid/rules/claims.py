@@ -79,7 +79,7 @@ def _decode_signed_token(
             )
         claims: dict[str, Any] = jwt.decode(
             token,
-            key=_select_signing_key(keys, header.get("kid")),
+            key=jwt.Key.load(_select_signing_key(keys, header.get("kid")), algorithm),
             algorithms=[algorithm],
             issuer=issuer,
             audience=client,

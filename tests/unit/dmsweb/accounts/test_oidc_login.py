@@ -364,13 +364,13 @@ def test_symmetric_and_unsigned_tokens_are_refused():
         claims = verify_id_token(running.id_token(), running.keys(), **told)
         assert claims["sub"] == running.sub
         for token in (
-            jwt.encode(claims, "", "none", headers={"kid": KEY_ID}),
-            jwt.encode(claims, "s" * 64, "HS256", headers={"kid": KEY_ID}),
+            jwt.encode(claims, None, "none", headers={"kid": KEY_ID}),
+            jwt.encode(claims, jwt.Key.load("s" * 64, "HS256"), headers={"kid": KEY_ID}),
         ):
             with pytest.raises(UntrustedProviderError, match="not accepted here"):
                 verify_id_token(token, running.keys(), **told)
         # A key without an id is found when it is the only one; among several nobody guesses.
-        unnamed = jwt.encode(claims, running.key, "RS256")
+        unnamed = jwt.encode(claims, jwt.Key.load(running.key, "RS256"))
         assert verify_id_token(unnamed, running.keys(), **told)["sub"] == running.sub
         two = {"keys": running.keys()["keys"] * 2}
         with pytest.raises(UntrustedProviderError, match="does not publish"):

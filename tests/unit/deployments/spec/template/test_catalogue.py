@@ -162,7 +162,7 @@ def test_newer_catalogue_commit_keeps_values_and_passwords_and_adds_new_ones(add
     assert "GREETING=ahoy" in text and "EDITION=second" in text
     call(ada, "update", ID=key, Ensemble=text)
     kept, signer, token = passwords()
-    assert [kept] == before and jwt.decode(token, signer, ["HS256"])["role"] == "anon"
+    assert [kept] == before and jwt.decode(token, jwt.Key.load(signer, "HS256"))["role"] == "anon"
 
 
 def test_entered_value_overrides_the_default_until_it_is_cleared(add) -> None:
