@@ -61,7 +61,7 @@ def test_prepare_changes_nothing_on_a_former_first_host(
     selectors.clear_context_cache()
     prepare(lambda text: None)
     Node.objects.update(release="of the leader")
-    for module in (hosts, upgrade):
+    for module in (site_data, upgrade, hosts):  # the source is last, or a lazy import would keep the fake
         monkeypatch.setattr(module, "has_several_hosts", lambda: True)
     prepare(lambda text: None)
     assert Node.objects.get().release == "of the leader"
