@@ -49,7 +49,7 @@ def copy_debian_root_with_python(root: Path) -> None:
         pytest.skip("the system's Python cannot be copied; run the tests with one from uv, conda or pyenv")
     copy_debian_root(root)
     # It keeps its path, which its build has recorded.
-    subprocess.run(["cp", "--archive", "--parents", prefix, root], check=True)
+    shutil.copytree(prefix, root / prefix.relative_to("/"), symlinks=True, dirs_exist_ok=True)
     for parent in prefix.relative_to("/").parents:
         (root / parent).chmod(0o755)
     link = root / "usr/local/bin" / f"python{sysconfig.get_python_version()}"
