@@ -138,7 +138,7 @@ def test_four_stock_commands_run_the_example_in_dashboard_and_admin(stock: Djang
 
         use_terminal(window)
         assert window.complaints == []
-    assert set(re.findall(r"dmsweb\.\w\d+", stock.manage("check"))) == {"dmsweb.I007"}
+    assert re.findall(r"dmsweb\.\w\d+", stock.manage("check")) == []
 
 
 def tasks_of(flower: str) -> set[str]:
