@@ -3,6 +3,7 @@
 import asyncio
 import json
 from collections.abc import Callable
+from contextlib import closing
 from functools import partial
 from typing import Any
 
@@ -58,7 +59,7 @@ class PublishedService:
             self.refused.set()
             raise OpenFailedError("port_closed", f"nothing listens on port {port} of {row}")
         serve = partial(self._serve, row.name, f"{row.name} {row.version.number}".encode())
-        async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        with closing(await asyncio.start_server(serve, "127.0.0.1", 0)) as server:
             made = await asyncio.get_running_loop().create_connection(
                 factory, *server.sockets[0].getsockname()
             )
