@@ -10,12 +10,12 @@ WORKDIR /source
 COPY requirements.txt ./
 RUN pip install --require-hashes --no-deps -r requirements.txt
 
-# LIBP2P=on adds those of the libp2p network, one of which is compiled.
+# LIBP2P=on adds those of the libp2p network, some of which are compiled.
 FROM packages AS network
 ARG LIBP2P=off
 RUN if [ "$LIBP2P" = on ]; then \
         apt-get update \
-     && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends gcc libc6-dev libgmp-dev; \
+     && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends gcc make libc6-dev libgmp-dev; \
     fi
 COPY . .
 RUN if [ "$LIBP2P" = on ]; then python3 -m dmsweb.launch.p2p_packages; fi

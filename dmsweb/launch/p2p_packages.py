@@ -1,4 +1,4 @@
-"""The packages of the libp2p network, which are installed only on demand because one of them must be compiled.
+"""The packages of the libp2p network, which are installed only on demand because some of them must be compiled.
 
 Standard library only. No attempt is made while a compiler or a header is missing. If an attempt fails,
 it is repeated after a while, or when the lock file changes. The reason is stored in the environment.
@@ -36,7 +36,7 @@ lazy from capabilities.config.numbers import NUMBERS
 
 LOCK = "requirements/p2p.txt"
 HINT = (
-    "install gcc and libgmp-dev (apt-get install gcc libc6-dev libgmp-dev), "
+    "install gcc, make and libgmp-dev (apt-get install gcc make libc6-dev libgmp-dev), "
     f"and for a Python from apt also python{sysconfig.get_python_version()}-dev"
 )
 COINCURVE_LOCK = "requirements/coincurve.txt"
@@ -134,7 +134,7 @@ def _find_obstacle(folder: Path) -> str:
     # An update of the other packages needs no compiler.
     compiled = any(folder.glob("lib/python*/site-packages/fastecdsa"))
     if not compiled and (tools := _list_missing_build_tools()):
-        return f"its dependency fastecdsa cannot be compiled without {', '.join(tools)}"
+        return f"its dependencies cannot be compiled without {', '.join(tools)}"
     return ""
 
 
@@ -151,7 +151,7 @@ def describe_how_to_install() -> str:
         return "in a checkout, run sudo DMS_P2P=on ./dms site upgrade"
     if not is_managed_environment():
         return (
-            f"run {shlex.quote(sys.executable)} -m dmsweb.launch.p2p_packages, which needs gcc and libgmp-dev"
+            f"run {shlex.quote(sys.executable)} -m dmsweb.launch.p2p_packages, which needs gcc, make and libgmp-dev"
         )
     return HINT
 
@@ -177,6 +177,7 @@ def _list_missing_build_tools() -> list[str]:
     )
     available = {
         "gcc": bool(os.environ.get("CC") or shutil.which("gcc") or shutil.which("cc")),
+        "make": bool(shutil.which("make")),  # for miniupnpc
         "gmp.h": custom_paths
         or Path(sys.base_prefix, "include", "gmp.h").exists()
         or any(path.exists() for pattern in _HEADERS for path in Path("/").glob(pattern)),

@@ -46,6 +46,7 @@ BASE = PackageGroup(
         "conntrack": "conntrack",
         # One package of the libp2p network is compiled.
         "gcc": "gcc libc6-dev",
+        "make": "make",
         "/usr/include/*/gmp.h": "libgmp-dev",
     },
     # Debian 12 has no current Compose, which judges the translation. MinIO is the S3 server.
