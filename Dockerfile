@@ -43,7 +43,6 @@ COPY examples examples
 # Without MALLOC_ARENA_MAX, glibc gives each thread an arena, which costs the worker tens of MB.
 ENV PATH=/opt/dmsweb/bin:$PATH \
     PYTHONUNBUFFERED=1 \
-    PYTHONUTF8=1 \
     MALLOC_ARENA_MAX=2 \
     DMS_HOME=/var/lib/dmsweb \
     DMS_IN_CONTAINER=1 \

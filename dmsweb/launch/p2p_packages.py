@@ -150,9 +150,7 @@ def describe_how_to_install() -> str:
     if Home.from_environment().is_service_home:
         return "in a checkout, run sudo DMS_P2P=on ./dms site upgrade"
     if not is_managed_environment():
-        return (
-            f"run {shlex.quote(sys.executable)} -m dmsweb.launch.p2p_packages, which needs gcc, make and libgmp-dev"
-        )
+        return f"run {shlex.quote(sys.executable)} -m dmsweb.launch.p2p_packages, which needs gcc, make and libgmp-dev"
     return HINT
 
 

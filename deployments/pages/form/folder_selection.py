@@ -1,6 +1,5 @@
 """Tells the browser which files of a folder stay at home, by the same function as the command line."""
 
-import os
 import subprocess
 import sys
 from typing import Final
@@ -40,7 +39,6 @@ def _run_program(query: bytes) -> bytes:
             input=query,
             capture_output=True,
             cwd=ROOT,
-            env={**os.environ, "PYTHONUTF8": "1"},
             timeout=NUMBERS.folder_check_s,
             check=False,
         )

@@ -21,6 +21,7 @@ from dmsweb.cli.common.output import EXIT_DMS_ERROR
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployment.project import deployment_argument, resolve_deployment_and_services
 from dmsweb.cli.deployment.services import resolve_replica_names
+lazy from dmsweb.cli.deployment.terminal import run_exec_session
 
 EXEC: Final = "/dms/node/allocation/exec"
 
@@ -93,8 +94,6 @@ def execute(
     if user:
         payload["User"] = user
     try:
-        from dmsweb.cli.deployment.terminal import run_exec_session
-
         deployment, names = resolve_deployment_and_services(session, (deployment, allocation))
         if (
             arguments.command

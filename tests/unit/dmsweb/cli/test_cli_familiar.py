@@ -100,7 +100,7 @@ def asked(people: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: Any) -> list[d
     monkeypatch.setenv("DMS_HOME", str(tmp_path))
     monkeypatch.setattr(Session, "get", get)
     monkeypatch.setattr(Session, "call", call)
-    monkeypatch.setattr("dmsweb.cli.run.watch.run_exec_session", lambda *_: 0)
+    monkeypatch.setattr("dmsweb.cli.deployment.execute.run_exec_session", lambda *_: 0)
     return requests
 
 
