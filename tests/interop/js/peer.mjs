@@ -1,22 +1,13 @@
 // A js-libp2p peer that does what it is told: a JSON object a line in, a JSON object a line out.
-// What it does not know of a newer Node comes first.
-if (Promise.withResolvers === undefined) {
-  Promise.withResolvers = function () {
-    const all = {}
-    all.promise = new Promise((resolve, reject) => Object.assign(all, { resolve, reject }))
-    return all
-  }
-}
-
-const { createInterface } = await import('node:readline')
-const { noise } = await import('@chainsafe/libp2p-noise')
-const { yamux } = await import('@chainsafe/libp2p-yamux')
-const { gossipsub } = await import('@libp2p/gossipsub')
-const { identify } = await import('@libp2p/identify')
-const { ping } = await import('@libp2p/ping')
-const { tcp } = await import('@libp2p/tcp')
-const { createLibp2p } = await import('libp2p')
-const { multiaddr } = await import('@multiformats/multiaddr')
+import { createInterface } from 'node:readline'
+import { noise } from '@chainsafe/libp2p-noise'
+import { yamux } from '@chainsafe/libp2p-yamux'
+import { gossipsub } from '@libp2p/gossipsub'
+import { identify } from '@libp2p/identify'
+import { ping } from '@libp2p/ping'
+import { tcp } from '@libp2p/tcp'
+import { createLibp2p } from 'libp2p'
+import { multiaddr } from '@multiformats/multiaddr'
 
 const say = (event) => process.stdout.write(JSON.stringify(event) + '\n')
 const node = await createLibp2p({
