@@ -33,6 +33,18 @@ SKIPPED = {
     "tkinter",
 }
 SKIPPED |= {"ensurepip", "lib2to3", "pydoc_data"}
+# Editline falls back to "dumb" without TERM, and Docker sets "xterm" for a container with a terminal.
+TERMINALS = (
+    "dumb",
+    "linux",
+    "screen",
+    "screen-256color",
+    "tmux-256color",
+    "vt100",
+    "xterm",
+    "xterm-256color",
+)
+TERMINFO_FOLDERS = (Path("/lib/terminfo"), Path("/usr/share/terminfo"))
 FOLDERS = {"bin": 0o755, "etc": 0o755, "root": 0o700, "tmp": 0o1777, "var": 0o755, "var/tmp": 0o1777}
 TEXTS = {
     "etc/passwd": "root:x:0:0:root:/root:/bin/sh\nnobody:x:65534:65534:nobody:/:/bin/sh\n",
@@ -99,6 +111,18 @@ class BaseImageLayer:
                 self.add_link(
                     os.path.normpath(libc.with_name(library.name)).lstrip("/"), os.path.normpath(library)
                 )
+
+    def copy_terminals(self, folders: Iterable[Path]) -> None:
+        """Put the descriptions of common terminals from these terminfo databases at their paths.
+
+        Without them, a Python whose `readline` is editline complains on import. Each build of ncurses reads its
+        own database, whose subfolders are named by a letter or by its code.
+        """
+        for folder in folders:
+            for terminal in TERMINALS:
+                for subfolder in (terminal[0], f"{ord(terminal[0]):02x}"):
+                    if (description := folder / subfolder / terminal).is_file():
+                        self.copy(description)
 
     def add_folder(self, path: str, mode: int) -> None:
         """Make an empty folder at `path`."""
@@ -174,6 +198,8 @@ def build_host_tools_layer() -> BaseImageLayer | None:
         layer.copy(module)
     loaded = [python, *tools.values(), *(module for module in modules if ".so" in module.suffixes)]
     layer.copy_libraries(list_shared_libraries(loaded))
+    prefixes = (Path(sys.base_prefix), Path(sys.base_prefix).resolve())
+    layer.copy_terminals([*TERMINFO_FOLDERS, *(prefix / "share/terminfo" for prefix in prefixes)])
     for name in ("httpd", "wget"):
         layer.add(f"bin/{name}", b"#!/bin/python3 -IS\n" + (STAND_INS / f"{name}.py").read_bytes(), 0o755)
     return layer

@@ -15,6 +15,7 @@ from tests.support.apps.installed import Installed
 from tests.support.builds import build_lock
 from tests.support.engine import connect_to_engine
 from tests.support.programs import PATIENCE_S, make_layer, write_script
+from workers.images import base_files
 
 PATH = "/opt/conda/bin:/opt/packages/bin:/usr/local/bin:/usr/bin:/bin"
 
@@ -40,6 +41,8 @@ class System(Installed):
     contents: tuple[Installed, ...]
     tools: tuple[str, ...]
     python: str = sys.version
+    # The cache must not outlive the code that chooses the files.
+    recipe: str = hashlib.sha256(Path(base_files.__file__).read_bytes()).hexdigest()
 
     def fill(self, folder: Path) -> None:
         layer = make_layer([content.folder() for content in self.contents], ("bash", "env", *self.tools))
@@ -65,18 +68,18 @@ class Image:
     def build(self, engine_address: str = "") -> str:
         """Make sure that an engine has the image, by default that of the tests. Return its name."""
         program = self.official.rpartition("/")[2].partition(":")[0]
-        name = f"dms-test/{program}:{hashlib.sha256(repr(self).encode()).hexdigest()[:12]}"
+        system = System(self.contents, self.tools)
+        name = f"dms-test/{program}:{hashlib.sha256(repr((self, system)).encode()).hexdigest()[:12]}"
         with (
             build_lock(name),
             closing(DockerClient(engine_address) if engine_address else connect_to_engine()) as engine,
         ):
             engine.api.timeout = PATIENCE_S
             if not engine.images.list(name):
-                self._lay_out(engine, self._import(engine), name)
+                self._lay_out(engine, self._import(engine, system), name)
         return name
 
-    def _import(self, engine: DockerClient) -> str:
-        system = System(self.contents, self.tools)
+    def _import(self, engine: DockerClient, system: System) -> str:
         name = f"dms-test/programs:{system.key}"
         if not engine.images.list(name):
             command = ["tar", "--create", "--owner=0", "--group=0", "-C", system.root(), "."]

@@ -2,6 +2,7 @@ import io
 import tarfile
 from pathlib import Path
 
+from tests.support.folders import write_files
 from workers.images.base_files import BaseImageLayer
 
 
@@ -38,3 +39,13 @@ def test_library_outside_the_default_folders_is_linked_beside_libc(tmp_path: Pat
     layer = BaseImageLayer()
     layer.copy_libraries([libc, libpython])
     assert list_links(layer) == {f"{tmp_path}/lib/libpython3.so".lstrip("/"): str(libpython)}
+
+
+def test_common_terminals_are_copied_from_both_layouts_of_terminfo(tmp_path: Path) -> None:
+    write_files(tmp_path, dict.fromkeys(("debian/x/xterm", "conda/64/dumb", "conda/61/adm3a"), ""))
+    layer = BaseImageLayer()
+    layer.copy_terminals(tmp_path / name for name in ("debian", "conda", "missing"))
+    with tarfile.open(fileobj=io.BytesIO(layer.build_tar())) as archive:
+        files = [Path("/", entry.name) for entry in archive if entry.isfile()]
+    copied = [file for file in files if file.is_relative_to(tmp_path)]
+    assert copied == [tmp_path / "conda/64/dumb", tmp_path / "debian/x/xterm"]
