@@ -8,12 +8,13 @@ Memory is the PSS of all processes of one site, while the other is down. A site 
 because the periodic tasks for that service keep their normal intervals. The largest costs are beat's query for new
 work, and Celery's event loop.
 
-    ratio to release 0.5   alone                  pooled
-    processor time         1.02                   1.01
-    disk writes            1.32, above the bar    0.96
-    memory                 1.151, above the bar
+    ratio to release 0.6   alone
+    processor time         0.96
+    disk writes            0.97
+    memory                 1.09
 
-Release 0.5 saved about 20 MB by hiding optional modules from libraries.
+The release ran on Python 3.11. Measure memory in a fresh clone: libraries load some packages of the tests if they
+find them, which adds 8 MB.
 """
 
 import json
