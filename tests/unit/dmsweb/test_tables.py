@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).resolve().parents[3]
 DESCRIBE = """
-import json, re, sys
+import json, multiprocessing, re, sys
 import django
 from capabilities.config.garbage_collection import pause_gc_while_loading
 with pause_gc_while_loading():
@@ -27,15 +27,22 @@ from django.db import connections
 from dmsweb.database.schema import migrate_if_needed, list_applied_migrations
 
 if sys.argv[1] == "each migration":
-    for alias in connections:
-        call_command("migrate", database=alias, verbosity=0)
+    # Each database takes most of a minute, even one with a single table.
+    fork = multiprocessing.get_context("fork").Process
+    runs = [fork(target=call_command, args=["migrate", "-v0", "--database", alias]) for alias in connections]
+    connections.close_all()
+    for run in runs:
+        run.start()
+    for run in runs:
+        run.join()
+    assert not any(run.exitcode for run in runs)
 else:
     migrate_if_needed(lambda text: None)
 
 
 def lasting(key):
-    # On PostgreSQL a renamed table keeps the names that were made from its former one.
-    if key.startswith(("deployments_share_", "deployments_part_")):
+    # On PostgreSQL a renamed table keeps the names that were made from its former one. Long ones are cut short.
+    if key.startswith(("deployments_share_", "deployments_part_", "deployments_resultsc", "deployments_resultsv")):
         return ""
     # SQLite numbers those without a name in any order.
     return re.sub(r"\\d+", "", key) if key.startswith(("fk_", "__unnamed")) else key
