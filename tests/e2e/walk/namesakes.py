@@ -57,7 +57,7 @@ def schedule_with_equal_dataset_names(walker: Walker, reader: Person) -> None:
     require_done(walker, reader, "schedules", "pause", name)
     publish_dataset(walker, stranger, name)
     assert run_schedule(), "a dataset of the same name has stopped the schedule"
-    require_done(walker, meant, "volumes", "withdraw", name)
+    require_done(walker, meant, "volumes", "withdraw", name, "--yes")  # the schedule still needs it
     assert not run_schedule(), "a schedule has mounted a withdrawn dataset"
     require_done(walker, reader, "schedules", "delete", name)
     require_done(walker, stranger, "volumes", "withdraw", name)
