@@ -130,6 +130,8 @@ def push_platforms(host: str, name: str, architectures: Sequence[str]) -> str:
             "config": {
                 "Env": ["PATH=/bin", f"MADE_FOR={architecture}"],
                 "Cmd": ["sh", "-c", "echo $MADE_FOR"],
+                # An id of its own: a guest is refused an image that the engine has from another repository.
+                "Labels": {"repository": f"{host}/{name}"},
             },
             "rootfs": {
                 "type": "layers",

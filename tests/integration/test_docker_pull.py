@@ -235,7 +235,7 @@ def test_each_container_runs_the_platform_that_it_names(
             assert rig.run(params=params, mounts=mounts, scripts=scripts)[1] == f"{architecture * 2}\n"
     finally:
         rig.clean(docker_client)
-        removed(docker_client, reference)
+        removed(docker_client, reference.removesuffix(":1"))  # only the last platform still has the tag
     error = refused(rig, push_platforms(store.host, "other", ["s390x"]))
     assert error.cause is Cause.IMAGE_MISSING and "not made for this machine" in error.detail
 
