@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+import yaml
 
 from tests.support.require import ROOT, require
 from workers.executors.base import Cause
@@ -72,9 +73,11 @@ def home(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     os.chown(folder, USER, USER)
     # Whole packages below a folder that the user can reach, whatever the checkout's modes are.
     code = folder / "code"
-    for name in ("capabilities", "node", "deployments", "workers"):
-        for source in (ROOT / name).rglob("*.py"):
-            target = code / source.relative_to(ROOT)
+    packages = [ROOT / name for name in ("capabilities", "node", "deployments", "workers")]
+    # PYTHON runs outside the virtual environment, so the one library that the executor imports comes along.
+    for package in (*packages, Path(yaml.__file__).parent):
+        for source in package.rglob("*.py"):
+            target = code / source.relative_to(package.parent)
             target.parent.mkdir(parents=True, exist_ok=True)
             shutil.copyfile(source, target)
     yield folder
