@@ -34,7 +34,7 @@ def through(client: Client, sub: str) -> Any:
     """Go to the provider, log in there as `sub`, come back."""
     target = client.post(LOGIN).context["target"]
     answer = httpx.post(target, data={"sub": sub}, trust_env=False, timeout=60)
-    assert answer.status_code == 302, answer.text
+    assert answer.status_code == 303, answer.text
     back = urlsplit(answer.headers["location"])
     assert back.path == f"{LOGIN}callback/"
     return client.get(f"{back.path}?{back.query}")

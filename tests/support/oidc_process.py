@@ -12,6 +12,14 @@ import httpx
 from tests.support.services import find_free_port, wait_for
 
 STOP_S = 10
+# oidc-provider-mock 0.4.8 reads two attributes that Authlib 1.10 has only on the payload of a request.
+PROGRAM = """
+import runpy
+from authlib.oauth2 import OAuth2Request
+OAuth2Request.data = property(lambda request: request.payload.data)
+OAuth2Request.redirect_uri = property(lambda request: request.payload.redirect_uri)
+runpy.run_module("oidc_provider_mock", run_name="__main__")
+"""
 
 
 @dataclass
@@ -49,7 +57,7 @@ class RunningProvider:
 def run_oidc_provider() -> Iterator[RunningProvider]:
     """Run one that asks for a nonce, on a free port."""
     port = find_free_port()
-    command = [sys.executable, "-m", "oidc_provider_mock", "--port", str(port), "--require-nonce", "true"]
+    command = [sys.executable, "-c", PROGRAM, "--port", str(port), "--require-nonce", "true"]
     environment = {**os.environ, "NO_COLOR": "1"}
     process = subprocess.Popen(command, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     provider = RunningProvider(f"http://127.0.0.1:{port}", process)
