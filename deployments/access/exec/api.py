@@ -6,7 +6,7 @@ from django.db.models import QuerySet
 from rest_framework import serializers, viewsets
 
 from capabilities.caller import get_caller_identity
-from deployments.access.sharing.values import may_read_values
+from deployments.access.sharing.values import may_read_exec_arguments
 from deployments.models import ExecSession
 from deployments.selectors import exec_sessions_visible_to
 from node.machine.api import AllocationId
@@ -26,9 +26,7 @@ class ExecSessionSerializer(serializers.ModelSerializer[ExecSession]):
     def get_command(self, row: ExecSession) -> list[str]:
         """Return as much of the command as the caller may read."""
         caller, words = get_caller_identity(self.context["request"]), list(row.command)
-        if row.owner_id == caller.pk or row.allocation is None:
-            return words
-        return words if may_read_values(caller, row.allocation.deployment) else words[:1]
+        return words if may_read_exec_arguments(caller, row) else words[:1]
 
     class Meta:
         model = ExecSession

@@ -11,11 +11,12 @@ from capabilities.models import Identity
 from capabilities.services import authorize
 from deployments.lifecycle.array_selectors import describe_array_access_denial
 from deployments.lifecycle.version.selectors import format_job_command
-from deployments.models import Array, Deployment
+from deployments.models import Array, Deployment, ExecSession
 from deployments.selectors import describe_access_denial
 from deployments.spec.ensemble.redaction import HIDDEN, format_redacted_source, redact_ensemble
 
-PATHS_THAT_REVEAL: Final = ("/dms/node/deployment/update", "/dms/node/allocation/exec")
+EXEC_PATH: Final = "/dms/node/allocation/exec"
+PATHS_THAT_REVEAL: Final = ("/dms/node/deployment/update", EXEC_PATH)
 PATHS_THAT_SUBMIT: Final = ("/dms/node/deployment/new", "/dms/node/deployment/array/new")
 
 
@@ -27,6 +28,16 @@ def may_read_values(identity: Identity, deployment: Deployment) -> bool:
 def may_read_array_values(identity: Identity, array: Array) -> bool:
     """Say whether somebody who sees an array may read its command, and the lines and grid values of its tasks."""
     return _may_read(identity, array.owner_id, partial(describe_array_access_denial, identity, array))
+
+
+def may_read_exec_arguments(identity: Identity, session: ExecSession) -> bool:
+    """Say whether somebody who sees an exec session may read the arguments of its command."""
+    if session.allocation is None:  # work on the files of a volume, whose arguments are paths
+        return True
+    # Having typed them is not enough, because the caller may be a token of that person which may only watch.
+    if session.owner_id == identity.pk and authorize(identity, EXEC_PATH).allowed:
+        return True
+    return may_read_values(identity, session.allocation.deployment)
 
 
 def _may_read(identity: Identity, owner_id: int, describe_denial: Callable[[str], str]) -> bool:

@@ -122,6 +122,15 @@ def test_no_request_gives_a_value_to_a_watcher(things: ShareScene, people: Any, 
     assert list_revealing_requests(things, "charlie", pages=watcher != "token") == set()
 
 
+@pytest.mark.parametrize(
+    ("more", "command"), [([], ["mysql"]), (["/dms/node/allocation/exec"], ["mysql", f"-p{VALUE}"])]
+)
+def test_token_reads_its_owners_exec_arguments_only_if_it_may_exec(things, people, more, command) -> None:
+    token = create_api_token(people.bob, capabilities=[*READING, *more])
+    answer = Client(headers={"authorization": f"Bearer {token}"}).get("/api/v1/exec-sessions/")
+    assert command in [session["command"] for session in answer.json()["items"]]
+
+
 def test_somebody_with_a_terminal_reads_the_values(things: ShareScene) -> None:
     things.relate("use")
     assert VALUE in things.clients["charlie"][1].get(f"/api/v1/deployments/{things.deployment.pk}/").text
