@@ -24,6 +24,8 @@ from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Part
 from deployments.remote.services import part_responses
+from deployments.remote.services.part_requests import DuePartMessage
+from deployments.rules.paths import PART
 from dmsweb.database.schema import migrate_if_needed
 from node.models import Node
 from node.outside import OUTSIDE
@@ -88,7 +90,7 @@ def one_of_many_gets_the_claim(node: Node) -> None:
 
 def a_paused_holder_of_a_part_changes_nothing(node: Node) -> None:
     part = part_of(due(node))
-    message = part_responses.DuePartMessage(part_responses.COMMIT, {})
+    message = DuePartMessage(PART, {}, part.generation)
 
     def late(pause: Callable[[], None]) -> None:
         mine = part_responses.claim_part(part.pk, timezone.now())
