@@ -1,6 +1,6 @@
 """REST views about the caller: identity, API tokens, granted capabilities and audit log."""
 
-from typing import ClassVar, NotRequired, TypedDict
+from typing import Any, ClassVar, NotRequired, TypedDict
 
 from django.db.models import QuerySet
 from django_filters import CharFilter, FilterSet
@@ -16,7 +16,7 @@ from capabilities.caller import get_caller_identity
 from capabilities.models import AuditEntry, Token
 from capabilities.rules.version import get_release_version
 from capabilities.selectors import list_held_tokens, list_visible_audit_entries, list_visible_tokens
-from capabilities.services import is_root
+from capabilities.services import authorize, is_root
 from dmsweb.accounts.models import ApiToken
 from dmsweb.accounts.roles import get_role_name, load_role_lapse
 from dmsweb.accounts.token.behaviors import TokenNewRequest
@@ -176,6 +176,15 @@ class AuditSerializer(serializers.ModelSerializer[AuditEntry]):
     class Meta:
         model = AuditEntry
         fields = (*COLUMNS, "actor_name")
+
+    def to_representation(self, instance: AuditEntry) -> dict[str, Any]:
+        """Leave out the arguments of a command, which may hold passwords, for a caller who could not have run it."""
+        document = super().to_representation(instance)
+        command = instance.request.get("Command")
+        if command and not authorize(get_caller_identity(self.context["request"]), instance.path).allowed:
+            program = command[:1] if isinstance(command, list) else str(command).partition(" ")[0]
+            document["request"] = instance.request | {"Command": program}
+        return document
 
     def get_actor_name(self, row: AuditEntry) -> str:
         """Return the invoker's name. One query gets the names of a whole page."""

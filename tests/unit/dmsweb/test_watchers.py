@@ -9,6 +9,7 @@ from django.test import Client
 from django.urls import reverse
 from django.utils import timezone
 
+from capabilities.services import record_audit_entry
 from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.models import Allocation, Deployment, ExecSession, Version
 from dmsweb.accounts.roles import assign_role
@@ -129,6 +130,17 @@ def test_token_reads_its_owners_exec_arguments_only_if_it_may_exec(things, peopl
     token = create_api_token(people.bob, capabilities=[*READING, *more])
     answer = Client(headers={"authorization": f"Bearer {token}"}).get("/api/v1/exec-sessions/")
     assert command in [session["command"] for session in answer.json()["items"]]
+
+
+@pytest.mark.parametrize("command", [["mysql", f"-p{VALUE}"], f"mysql -p{VALUE}"])
+@pytest.mark.parametrize("may_exec", [False, True])
+def test_token_reads_audited_arguments_only_if_it_may_exec(people, command, may_exec) -> None:
+    path, actor = "/dms/node/allocation/exec", people.identity("bob").did
+    record_audit_entry(actor=actor, path=path, outcome="allowed", source="rest", request={"Command": command})
+    token = create_api_token(people.bob, capabilities=["/dms/me", *[path] * may_exec])
+    answer = Client(headers={"authorization": f"Bearer {token}"}).get("/api/v1/audit/")
+    assert "mysql" in answer.text
+    assert (VALUE in answer.text) == may_exec
 
 
 def test_somebody_with_a_terminal_reads_the_values(things: ShareScene) -> None:
