@@ -90,8 +90,8 @@ def _install_coincurve(folder: Path, install_lock: Callable[..., object]) -> Non
     options = ("--target", str(packages), "--python-version", "3.13", "--only-binary", ":all:", "--upgrade")
     install_lock(COINCURVE_LOCK, *options)
     package = packages / "coincurve"
-    (package / "_cffi_backend.py").write_text(_CFFI_ALIAS)
     for extension in package.glob("_libsecp256k1.cpython-313-*.so"):
+        (package / "_cffi_backend.py").write_text(_CFFI_ALIAS)
         stable = extension.with_name("_libsecp256k1.abi3.so")
         # A service's copy of the environment has the files that RECORD lists.
         with next(packages.glob("coincurve-*.dist-info/RECORD")).open("a") as record:

@@ -12,9 +12,7 @@ from drf_spectacular.utils import extend_schema_field
 from node.actors.rules.shapes import build_annotation_schema
 
 
-def schema_from_return_type[Method: Callable[..., object]](
-    method: Method,
-) -> Method:
+def schema_from_return_type[Method: Callable[..., object]](method: Method) -> Method:
     """Describe the member of a `SerializerMethodField` by the return type and the docstring of its method."""
     schema = build_annotation_schema(get_type_hints(method)["return"]) | {"description": getdoc(method)}
     return extend_schema_field(schema)(method)
