@@ -14,7 +14,7 @@ from dmsweb.testbed.rules.plan import INTERNET
 from tests.support import package_server
 from tests.support.namespaces import Namespace
 from tests.support.programs import PATIENCE_S
-from tests.support.python_jobs import PYTHON, PYTORCH_LIBRARIES
+from tests.support.python_jobs import PYTHON_FOR_TORCH
 
 INDEX_PORT = 8801
 
@@ -25,9 +25,8 @@ def format_index_url(address: str) -> str:
 
 
 IMAGE = replace(
-    PYTHON,
-    tools=PYTORCH_LIBRARIES,
-    layout=f"ENV UV_DEFAULT_INDEX={format_index_url(INTERNET)}\n{PYTHON.layout}",
+    PYTHON_FOR_TORCH,
+    layout=f"ENV UV_DEFAULT_INDEX={format_index_url(INTERNET)}\n{PYTHON_FOR_TORCH.layout}",
 )
 
 

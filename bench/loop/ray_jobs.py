@@ -16,7 +16,7 @@ from bench.loop.project import Project, Timing
 from dmsweb.testbed.cleanup import kill_processes
 from dmsweb.testbed.network import NAMESPACES
 from dmsweb.testbed.shell import run_program
-from tests.support.apps.installed import Installed
+from tests.support.apps.installed import TORCH_PYTHON, Conda, Installed
 from tests.support.namespaces import Namespace
 from tests.support.programs import install
 
@@ -29,12 +29,13 @@ class RayEnvironment(Installed):
 
     place = "ray"
     packages: tuple[str, ...] = ("ray[default]==2.61.0", "pip", "uv")
-    python: str = sys.version
+    python: Conda = TORCH_PYTHON
 
     def fill(self, folder: Path) -> None:
         """Create the environment. It has bytecode, as after an install with pip."""
         uv = (sys.executable, "-m", "uv")
-        install(folder, *uv, "venv", "--relocatable", "--no-project", "--python", sys.executable, ".")
+        python = str(self.python.folder() / "bin/python3")
+        install(folder, *uv, "venv", "--relocatable", "--no-project", "--python", python, ".")
         install(folder, *uv, "pip", "install", "--compile-bytecode", "--python", "bin/python", *self.packages)
 
 

@@ -6,13 +6,14 @@ from dataclasses import replace
 
 import pytest
 
+from tests.support.apps.installed import TORCH_PYTHON
 from tests.support.apps.science import PYTORCH
 from tests.support.deployments.metrics_folder import MetricsFolder
 from tests.support.engine import connect_to_engine
 from tests.support.live.training import PACKAGES
 
 pytestmark = pytest.mark.timeout(900)
-IMAGE = replace(PYTORCH, contents=(PACKAGES,))
+IMAGE = replace(PYTORCH, contents=(TORCH_PYTHON, PACKAGES))
 # The first run crashes in its third epoch. The loss is the step, plus 100 in the second run.
 TRAINING = """
 import contextlib, json, pathlib, lightning, torch

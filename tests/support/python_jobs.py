@@ -4,10 +4,11 @@ import re
 import zipfile
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
+from dataclasses import replace
 from pathlib import Path
 
 from tests.support.apps.image import Image
-from tests.support.apps.installed import PyPI
+from tests.support.apps.installed import TORCH_PYTHON, PyPI
 from tests.support.engine import connect_to_engine
 from tests.support.require import require
 
@@ -22,7 +23,7 @@ CMD ["python3"]
 """,
 )
 # The official image has libstdc++, which comes into a stand-in with any program in C++.
-PYTORCH_LIBRARIES = ("apt-get",)
+PYTHON_FOR_TORCH = replace(PYTHON, contents=(TORCH_PYTHON, *PYTHON.contents), tools=("apt-get",))
 # It serves the folder /index, logs each request there, and holds back wheels while the file `hold` exists.
 INDEX_SERVER = """
 import http.server, os, time

@@ -19,14 +19,14 @@ from tests.support.folders import write_files
 from tests.support.homes import Computer, Homes, open_terminal, pool_homes_behind_routers
 from tests.support.live.timers import SHORT_TIMERS
 from tests.support.live.training import copy_image, install_card
-from tests.support.python_jobs import PYTHON, PYTORCH_LIBRARIES
+from tests.support.python_jobs import PYTHON_FOR_TORCH
 from tests.support.services import wait_for
 
 pytestmark = [pytest.mark.xdist_group("week"), pytest.mark.timeout(1_500)]
 
 PORTS = {"index": 8801, "hub": 8802}
 VARIABLES = f"UV_DEFAULT_INDEX=http://{INTERNET}:8801/simple HF_ENDPOINT=http://{INTERNET}:8802"
-IMAGE = replace(PYTHON, tools=PYTORCH_LIBRARIES, layout=f"ENV {VARIABLES}\n{PYTHON.layout}")
+IMAGE = replace(PYTHON_FOR_TORCH, layout=f"ENV {VARIABLES}\n{PYTHON_FOR_TORCH.layout}")
 WHEELS = Wheels((TORCH, "transformers", "accelerate"))
 COMMAND = ("run", "--gpu", "1", "--secret", "HF_TOKEN", "train.py")
 PRIVATE = "a-private-word"

@@ -2,11 +2,11 @@
 
 import shutil
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
+from tests.support.apps.installed import find_python
 from tests.support.folders import write_files
 from tests.support.guide import list_stale_lines
 from tests.support.homes import TIMEOUT_S, open_terminal, pool_homes_behind_routers
@@ -82,5 +82,7 @@ def test_lightning_continues_after_a_shutdown_and_the_fix_of_a_crash(tmp_path: P
 
     undisturbed = write_files(tmp_path / "undisturbed", {"train.py": fixed})
     environment = {"PYTHONPATH": str(PACKAGES.folder()), "CUDA_VISIBLE_DEVICES": ""}
-    subprocess.run([sys.executable, "-B", "train.py"], cwd=undisturbed, env=environment, check=True)
+    subprocess.run(
+        [find_python(PACKAGES.packages), "-B", "train.py"], cwd=undisturbed, env=environment, check=True
+    )
     assert (project / "weights.txt").read_text() == (undisturbed / "weights.txt").read_text()

@@ -80,9 +80,16 @@ class Conda(Installed):
         _delete(folder, ("include", "share/doc", "share/man", "share/terminfo", *self.without))
 
 
+# The images of PyTorch, vLLM and Open WebUI have an older Python than a site, and `TORCH` has no wheel for the site's.
+TORCH_PYTHON = Conda(("python=3.11", "libstdcxx"), without=("lib/python3.11/site-packages/*",))
+
+
 @dataclass(frozen=True)
 class PyPI(Installed):
-    """Packages for this machine's Python. `without` has patterns of files that the tests do not need."""
+    """Packages for this machine's Python, or with PyTorch for `TORCH_PYTHON`.
+
+    `without` has patterns of files that the tests do not need.
+    """
 
     place = "opt/packages"
     packages: tuple[str, ...]
@@ -90,28 +97,30 @@ class PyPI(Installed):
     python: str = sys.implementation.cache_tag
 
     def fill(self, folder: Path) -> None:
+        python = find_python(self.packages)
         with tempfile.TemporaryDirectory() as wheels:
             if TORCH in self.packages:
-                install(Path(wheels), sys.executable, "-m", "pip", "download", "--no-deps", TORCH)
+                _download_wheels(Path(wheels), python, "--no-deps", TORCH)
             packages = [*(name for name in self.packages if name != TORCH), *map(str, Path(wheels).iterdir())]
-            install(folder, sys.executable, "-m", "uv", "pip", "install", "--target", ".", *packages)
+            uv = (sys.executable, "-m", "uv", "pip", "install", "--python", python)
+            install(folder, *uv, "--target", ".", *packages)
         _delete(folder, self.without)
         for command in filter(Path.is_file, folder.glob("bin/*")):
             first_line, _, rest = command.read_bytes().partition(b"\n")
             if first_line.startswith(b"#!") and b"python" in first_line:
-                command.write_bytes(b"#!/bin/python3\n" + rest)
+                command.write_bytes(b"#!/usr/bin/env python3\n" + rest)
 
 
 @dataclass(frozen=True)
 class Wheels(Installed):
-    """The wheels of packages and of all that they need, for this machine's Python."""
+    """The wheels of packages and of all that they need, for the same Python as `PyPI`."""
 
     place = "opt/wheels"
     packages: tuple[str, ...]
     python: str = sys.implementation.cache_tag
 
     def fill(self, folder: Path) -> None:
-        install(folder, sys.executable, "-m", "pip", "download", "--only-binary=:all:", *self.packages)
+        _download_wheels(folder, find_python(self.packages), "--only-binary=:all:", *self.packages)
 
 
 @dataclass(frozen=True)
@@ -139,6 +148,15 @@ class Gguf(Installed):
         python = ("env", f"PYTHONPATH={self.library.folder()}", sys.executable, "-P")
         converter = Path(__file__).with_name("to_gguf.py")
         install(folder, *python, str(converter), str(snapshot), Path(GGUF_FILE).name)
+
+
+def find_python(packages: tuple[str, ...]) -> str:
+    """Return the interpreter that runs these packages on this machine."""
+    return str(TORCH_PYTHON.folder() / "bin/python3") if TORCH in packages else sys.executable
+
+
+def _download_wheels(folder: Path, python: str, *arguments: str) -> None:
+    install(folder, sys.executable, "-m", "pip", "--python", python, "download", *arguments)
 
 
 def _delete(folder: Path, patterns: tuple[str, ...]) -> None:

@@ -1,12 +1,15 @@
 """The programs that train, compute and track experiments."""
 
 from tests.support.apps.image import Image, make_compile_line
-from tests.support.apps.installed import TORCH, Conda, PyPI
+from tests.support.apps.installed import TORCH, TORCH_PYTHON, Conda, PyPI
 
 UNUSED_OF_TORCH = ("torch/include", "torch/test")
 PYTORCH = Image(
     official="pytorch/pytorch:2.11.0-cuda12.8-cudnn9-runtime",
-    contents=(PyPI((TORCH, "numpy"), UNUSED_OF_TORCH),),
+    contents=(
+        TORCH_PYTHON,
+        PyPI((TORCH, "numpy"), UNUSED_OF_TORCH),
+    ),
     layout='WORKDIR /workspace\nCMD ["bash"]\n',
 )
 

@@ -15,7 +15,7 @@ from tests.support.gpus.machines import RTX_3070_WITH_SCREEN, Machine
 from tests.support.gpus.simulation import Simulation
 from tests.support.homes import Attempt, Computer, Homes
 from tests.support.programs import PATIENCE_S
-from tests.support.python_jobs import PYTHON, PYTORCH_LIBRARIES
+from tests.support.python_jobs import PYTHON_FOR_TORCH
 from tests.support.require import ROOT
 from tests.support.services import wait_for
 
@@ -24,9 +24,8 @@ EXAMPLE = (ROOT / README_SCRIPT).parent
 PACKAGES = PyPI((TORCH, "numpy", "lightning==2.6.*"), UNUSED_OF_TORCH)
 # Python's image, with a folder of wheels in the place of the index.
 PYTHON_WITH_WHEELS = replace(
-    PYTHON,
-    tools=PYTORCH_LIBRARIES,
-    contents=(*PYTHON.contents, Wheels((TORCH, "numpy", "lightning==2.6.*"))),
+    PYTHON_FOR_TORCH,
+    contents=(*PYTHON_FOR_TORCH.contents, Wheels((TORCH, "numpy", "lightning==2.6.*"))),
     files={"/etc/uv/uv.toml": 'no-index = true\nfind-links = ["/opt/wheels"]\n'},
 )
 # This slows every training down, so that the unchanged example lasts as long as the test needs it.
