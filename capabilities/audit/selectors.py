@@ -77,3 +77,9 @@ def build_mention_filter(key: str) -> Q:
     """Return a filter for the entries whose request or changes name this key."""
     quoted = json.dumps(key)
     return Q(request__icontains=quoted) | Q(changes__icontains=quoted)
+
+
+def build_command_filter(text: str) -> Q:
+    """Return a filter for the entries that mention this text as their command, or as one of its arguments."""
+    is_mentioned = Q(request__Command__icontains=json.dumps(text)) | Q(request__Command__iexact=text)
+    return Q(request__has_key="Command") & is_mentioned

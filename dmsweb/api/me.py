@@ -11,12 +11,19 @@ from rest_framework.response import Response
 from rest_framework.views import APIView
 
 from capabilities.audit.recorder import ChangedRow
-from capabilities.audit.selectors import COLUMNS, build_mention_filter, build_path_filter, load_names_by_did
+from capabilities.audit.selectors import (
+    COLUMNS,
+    build_command_filter,
+    build_mention_filter,
+    build_path_filter,
+    load_names_by_did,
+)
 from capabilities.caller import get_caller_identity
 from capabilities.models import AuditEntry, Token
 from capabilities.rules.version import get_release_version
 from capabilities.selectors import list_held_tokens, list_visible_audit_entries, list_visible_tokens
 from capabilities.services import authorize, is_root
+from deployments.access.exec.services import EXEC
 from dmsweb.accounts.models import ApiToken
 from dmsweb.accounts.roles import get_role_name, load_role_lapse
 from dmsweb.accounts.token.behaviors import TokenNewRequest
@@ -217,6 +224,9 @@ class AuditFilter(FilterSet):  # type: ignore[misc]
 
     def of_thing(self, rows: QuerySet[AuditEntry], name: str, value: str) -> QuerySet[AuditEntry]:
         """Keep the entries about an object."""
+        if not authorize(get_caller_identity(self.request), EXEC).allowed:
+            # A match would confirm a guess at the arguments that `AuditSerializer` hides.
+            rows = rows.exclude(build_command_filter(value))
         return rows.filter(build_mention_filter(value))
 
 

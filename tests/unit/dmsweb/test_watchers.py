@@ -136,11 +136,16 @@ def test_token_reads_its_owners_exec_arguments_only_if_it_may_exec(things, peopl
 @pytest.mark.parametrize("may_exec", [False, True])
 def test_token_reads_audited_arguments_only_if_it_may_exec(people, command, may_exec) -> None:
     path, actor = "/dms/node/allocation/exec", people.identity("bob").did
-    record_audit_entry(actor=actor, path=path, outcome="allowed", source="rest", request={"Command": command})
+    request = {"EnsembleID": "shop", "Command": command}
+    record_audit_entry(actor=actor, path=path, outcome="allowed", source="rest", request=request)
     token = create_api_token(people.bob, capabilities=["/dms/me", *[path] * may_exec])
-    answer = Client(headers={"authorization": f"Bearer {token}"}).get("/api/v1/audit/")
+    client = Client(headers={"authorization": f"Bearer {token}"})
+    answer = client.get("/api/v1/audit/")
     assert "mysql" in answer.text
     assert (VALUE in answer.text) == may_exec
+    guess = command if isinstance(command, str) else command[1]
+    assert ("mysql" in client.get("/api/v1/audit/", {"about": guess}).text) == may_exec
+    assert "mysql" in client.get("/api/v1/audit/", {"about": "shop"}).text
 
 
 def test_somebody_with_a_terminal_reads_the_values(things: ShareScene) -> None:
