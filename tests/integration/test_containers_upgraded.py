@@ -7,9 +7,8 @@ import pytest
 import redis
 
 from dmsweb.celery import app
-from dmsweb.testbed import release
 from tests.support.live.earlier_release import run_release
-from tests.support.releases import V0_4, get_release_source
+from tests.support.releases import V0_4, install_release
 from tests.support.require import require
 from tests.support.services import run_redis, wait_for
 from tests.support.site import running_site
@@ -36,7 +35,7 @@ print(*app.tasks)
 
 def test_containers_of_release_0_4_start_with_their_files(tmp_path):
     require("docker")
-    release.unpack(str(get_release_source(V0_4)), source := tmp_path / "release")
+    source = install_release(V0_4)
     later = datetime.now(UTC) + timedelta(hours=6)
     projects = {
         "closed": {"hours": f"{later:%H}:00-{later:%H}:30", "time_zone": "UTC"},
@@ -78,7 +77,7 @@ def count_queued_messages(broker):
 
 def test_running_work_and_queued_messages_of_release_0_4_outlast_the_upgrade(tmp_path):
     require("docker")
-    release.unpack(str(get_release_source(V0_4)), source := tmp_path / "release")
+    source = install_release(V0_4)
     with (
         run_redis(tmp_path) as url,
         redis.Redis.from_url(url) as broker,

@@ -4,9 +4,8 @@ import json
 
 import pytest
 
-from dmsweb.testbed import release
 from tests.support.live.earlier_release import run_release
-from tests.support.releases import V0_4, get_release_source
+from tests.support.releases import V0_4, install_release
 from tests.support.require import require
 from tests.support.services import create_postgres_database, run_postgres
 from tests.support.site import running_site
@@ -15,7 +14,7 @@ from tests.support.site import running_site
 @pytest.mark.timeout(900)
 def test_a_backup_of_release_0_4_is_restored_after_the_upgrade(tmp_path):
     require("pg_dump")
-    release.unpack(str(get_release_source(V0_4)), source := tmp_path / "release")
+    source = install_release(V0_4)
     backup = str(tmp_path / "before.dmsbackup")
     with run_postgres() as url, running_site({"DATABASE_URL": url}, start=False) as site:
         run_release(site, source, "up", "--detach", "--port", "0")
