@@ -171,3 +171,9 @@ def test_an_interruption_keeps_results_and_leaves_no_process(checkout, tmp_path)
     assert (tmp_path / "torn-down").exists()
     assert not detached.is_running() or detached.status() == psutil.STATUS_ZOMBIE
     assert "1 of 2 modules have not run" in format_summary(checkout.modules, checkout.open_store())
+
+
+def test_an_idle_machine_takes_a_job_beyond_its_usual_capacity():
+    *running, waiting = plan_jobs([Module(PART, name, 900, sites=2) for name in "abcd"])
+    assert find_next_job([waiting], running, CAPACITY) is None
+    assert find_next_job([waiting], running, CAPACITY.extend_for_idle_machine()) is waiting

@@ -60,6 +60,10 @@ class Capacity:
     jobs: int
     sites: int
 
+    def extend_for_idle_machine(self) -> Capacity:
+        """Return the limits that apply while the running jobs mostly wait."""
+        return Capacity(self.jobs * 5 // 3, self.sites * 3 // 2)
+
 
 def select_modules(names: Sequence[str], *, soak: bool = False) -> list[Module]:
     """Return the modules of the named parts, files and folders, or all. Raises Refusal for an unknown name."""

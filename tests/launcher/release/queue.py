@@ -14,6 +14,7 @@ import psutil
 
 from dmsweb.launch.environment import print_setup_progress
 from tests.launcher.pytest_run import ROOT_VARIABLE
+from tests.launcher.release.idleness import IdlenessMeter
 from tests.launcher.release.jobs import Capacity, Module, find_next_job, plan_jobs
 from tests.launcher.release.process import JobProcess
 from tests.launcher.release.results import ResultStore, describe_revision
@@ -27,16 +28,18 @@ def run_queue(modules: Iterable[Module], store: ResultStore, capacity: Capacity,
     """Run the modules that have not passed yet, until all have ended or `interrupted` is set."""
     waiting = plan_jobs(module for module in modules if not store.has_passed(module))
     running: list[JobProcess] = []
-    began = time.monotonic()
+    began, meter = time.monotonic(), IdlenessMeter()
     print_setup_progress(f"{len(waiting)} jobs to run")
     with tempfile.TemporaryDirectory(prefix="dms-test-", ignore_cleanup_errors=True) as root:
         Path(root).chmod(0o711)  # PostgreSQL runs as another user
         environment = {**os.environ, ROOT_VARIABLE: root}
         try:
             while (waiting or running) and not interrupted.is_set():
-                while job := find_next_job(waiting, [process.job for process in running], capacity):
+                limit = capacity.extend_for_idle_machine() if meter.poll_idle_window() else capacity
+                while job := find_next_job(waiting, [process.job for process in running], limit):
                     waiting.remove(job)
                     running.append(JobProcess(job, store.checkout, store.folder, environment))
+                    limit = capacity  # the next window shows whether there is time for another one
                 time.sleep(POLL_S)
                 for process in [process for process in running if process.has_ended()]:
                     running.remove(process)
