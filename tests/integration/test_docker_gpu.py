@@ -47,6 +47,7 @@ def test_container_sees_only_its_granted_gpu(
     ]
 
 
+@pytest.mark.any_engine
 def test_an_image_that_asks_for_all_gpus_gets_none(rig: Rig) -> None:
     """Where NVIDIA's runtime is the engine's usual one, it would obey the image."""
     rig.run("true")  # connects to the engine
@@ -109,6 +110,7 @@ def test_wsl2_gives_its_device_and_keeps_cuda_to_the_granted_card(rig, tmp_path,
     assert output.split() == ["/dev/dxg", f"{nvidia.LIBRARIES}/libcuda.so.1", UUIDS[1]]
 
 
+@pytest.mark.any_engine
 def test_image_for_a_newer_cuda_is_refused_or_warned_of(rig, docker_client, tmp_path, monkeypatch):
     require("root")
     monkeypatch.setattr(nvidia, "has_toolkit", lambda runtimes: False)
@@ -167,6 +169,7 @@ def test_geforce_card_does_not_get_the_images_own_driver_library(rig, docker_cli
         docker_client.images.remove("dms-test/compat:1", force=True)
 
 
+@pytest.mark.any_engine
 def test_kept_container_under_wsl2_follows_its_new_card(rig, tmp_path, monkeypatch):
     monkeypatch.setattr(nvidia, "has_toolkit", lambda runtimes: False)
     rig.docker.driver = nvidia.NvidiaDriver.from_root(Simulation(tmp_path, MACHINES["WSL2"]).root)

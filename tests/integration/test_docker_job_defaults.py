@@ -60,6 +60,7 @@ def test_other_containers_keep_the_accounts_of_their_image(rig: Rig, params: dic
     assert ":65534:" in accounts and "/.dms/home" not in accounts
 
 
+@pytest.mark.any_engine
 def test_thread_pools_follow_the_limit_of_cores(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(psutil, "cpu_count", lambda logical=True: 32 if logical else 16)
     script = 'echo "$OMP_NUM_THREADS,$PYTHON_CPU_COUNT"'

@@ -240,7 +240,7 @@ def test_bad_command_fails_as_for_a_service(rig: Rig, command: str) -> None:
     assert (job.exit_code, job.detail) == (service.exit_code, service.detail)
 
 
-@pytest.mark.parametrize("kind", ["task", "service"])
+@pytest.mark.parametrize("kind", [pytest.param("task", marks=pytest.mark.any_engine), "service"])
 @pytest.mark.parametrize(
     ("command", "first_line", "mode", "cause"),
     [
@@ -285,6 +285,7 @@ def test_job_that_signals_its_own_processes_counts_as_completed(rig: Rig) -> Non
     assert ended.cause is Cause.COMPLETED
 
 
+@pytest.mark.any_engine
 def test_job_that_finishes_before_the_stop_signal_counts_as_completed(rig: Rig) -> None:
     job = start_training(rig, "sh", "-c", "echo ready; until [ -e /tmp/end ]; do sleep 0.05; done")
     rig.docker._causes.remember(job, *STOP_REQUEST)  # the first half of `stop`
@@ -342,6 +343,7 @@ def test_replacement_of_a_kept_container_has_its_files_and_the_init_process(rig:
     assert len(list((rig.home / "work/init/markers").iterdir())) == 1
 
 
+@pytest.mark.any_engine
 def test_kept_container_of_an_earlier_release_is_used_again(
     rig: Rig, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -363,6 +365,7 @@ def test_kept_container_of_an_earlier_release_is_used_again(
         pytest.param({"ram_bytes": 16 << 20}, id="little memory"),
     ],
 )
+@pytest.mark.any_engine
 def test_non_job_containers_run_their_command_without_init(
     rig: Rig, docker_client: DockerClient, changes: dict[str, Any]
 ) -> None:

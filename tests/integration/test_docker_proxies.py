@@ -66,6 +66,7 @@ def test_proxy_variables_depend_on_owner_egress_and_grant(rig, configure, get_pr
 
 
 @pytest.mark.parametrize("get_proxies", [get_container_proxies, get_build_proxies])
+@pytest.mark.any_engine
 def test_only_an_administrator_keeps_the_variables_of_the_podman_service(rig, configure, get_proxies):
     guarded = rig.request(egress=Egress(Reach.INTERNET), get_proxy_grant=ADMINISTRATOR)
     for request in (rig.request(of_other_site=True), guarded):
@@ -76,6 +77,7 @@ def test_only_an_administrator_keeps_the_variables_of_the_podman_service(rig, co
     assert "HTTPS_PROXY" not in get_proxies(PODMAN, rig.request(get_proxy_grant=ADMINISTRATOR))
 
 
+@pytest.mark.any_engine
 def test_own_proxy_on_podman_fills_the_other_spelling(rig, configure):
     proxies = get_container_proxies(PODMAN, rig.request(params={"environment": [f"HTTPS_PROXY={PLAIN}"]}))
     assert proxies["https_proxy"] == PLAIN and "HTTPS_PROXY" not in proxies

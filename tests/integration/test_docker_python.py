@@ -124,6 +124,7 @@ def machine(rig: Rig, image: str, tmp_path: Path) -> Machine:
     return machine
 
 
+@pytest.mark.any_engine
 def test_job_keeps_its_versions_while_a_new_job_gets_the_newest(machine: Machine) -> None:
     files = {"requirements.txt": "alpha"}
     pins, output = machine.run(files, SHOW_ALPHA)
@@ -542,6 +543,7 @@ def test_install_does_not_take_the_space_of_the_machines_owner(machine: Machine)
     assert machine.rig.docker.inspect(request.execution_id).state is ExecutionState.GONE
 
 
+@pytest.mark.any_engine
 def test_full_disk_is_a_passing_fault(machine: Machine) -> None:
     require("root")
     write_wheel(machine.index / "large", "large", "1", files={"large.py": "#" * (4 << 20)})

@@ -57,7 +57,10 @@ def test_fault_of_the_workload_is_not_blamed_on_the_engine(rig: Rig, changes: di
     assert not refusal.value.transient
 
 
-@pytest.mark.parametrize("message", ["id already in use", "an error that no engine has had yet"])
+@pytest.mark.parametrize(
+    "message",
+    ["id already in use", pytest.param("an error that no engine has had yet", marks=pytest.mark.any_engine)],
+)
 def test_start_gets_a_new_container_after_any_fault_of_the_engine(
     rig: Rig, monkeypatch: pytest.MonkeyPatch, message: str
 ) -> None:
@@ -365,6 +368,7 @@ def test_watch_reports_each_exit_once_including_missed_ones(rig: Rig, other: Rig
     assert seen == [before, later]
 
 
+@pytest.mark.any_engine
 def test_exit_causes_are_stored_in_files_and_removed_with_the_container(rig: Rig) -> None:
     execution_id = rig.start("sleep", "600")
     rig.docker.stop(execution_id, 0)

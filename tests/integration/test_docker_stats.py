@@ -148,6 +148,7 @@ def test_foreign_containers_are_seen_with_limits_and_use(rig: Rig, stranger: str
     assert not any(rig.docker.inspect(own).execution_id in other.name for other in found.values())
 
 
+@pytest.mark.any_engine
 def test_containers_of_another_node_count_as_foreign(rig: Rig, other: Rig) -> None:
     other.start("sleep", "1000")
     theirs = [one for one in rig.docker.list_external_containers(rig.node) if one.other_node]
