@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from typing import Any
 
+import httpx
 import pytest
 
 from tests.support.live.allocations import (
@@ -12,6 +13,7 @@ from tests.support.live.allocations import (
     wait_for_allocation_end,
     wait_for_page,
 )
+from tests.support.live.operations import shut_down
 from tests.support.owner import save_node_settings
 from tests.support.require import ROOT, require
 from tests.support.site import Site
@@ -86,8 +88,12 @@ def test_the_client_fetches_the_servers_page(onboarded: Site, deploy: Any) -> No
     client = wait_for_allocation_end(onboarded, shown["id"], "client")
     assert (client["status"], client["exit_code"]) == ("completed", 0), read_log(onboarded, shown, "client")
     assert "hello from the server" in read_log(onboarded, shown, "client")
-    assert "hello from the server" in wait_for_page(get_public_port(get_allocations(shown)["server"]), "/")
+    port = get_public_port(get_allocations(shown)["server"])
+    assert wait_for_page(port, "/") == "hello from the server\n"
     assert onboarded.json("show", shown["id"])["status"] == "Running"
+    shut_down(onboarded, shown["id"])
+    with pytest.raises(httpx.HTTPError):
+        httpx.get(f"http://127.0.0.1:{port}/", timeout=2, trust_env=False)
 
 
 def test_location_example_is_not_placed_on_a_node_without_a_location(deploy: Any) -> None:

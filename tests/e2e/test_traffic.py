@@ -1,36 +1,19 @@
 """What goes in and out of a running allocation: its ports and its disk."""
 
 import socket
-from collections.abc import Iterator
 from contextlib import closing
-
-import httpx
-import pytest
 
 from tests.integration.docker_rig import machine_image
 from tests.support.live import operations
-from tests.support.require import ROOT, require
 from tests.support.services import find_free_port, wait_for
-from tests.support.site import Site, running_site
+from tests.support.site import Site
 
 __all__ = ["machine_image"]  # a fixture
-
-pytestmark = pytest.mark.xdist_group("traffic")
 
 UDP_ECHO = (
     "import socket; s=socket.socket(socket.AF_INET, socket.SOCK_DGRAM); s.bind(('0.0.0.0', 9000))\n"
     "while True: s.sendto(*s.recvfrom(999))"
 )
-
-
-@pytest.fixture(scope="module")
-def live() -> Iterator[Site]:
-    for name in ("assets", "docker"):
-        require(name)
-    # Often enough that a test need not wait for the usual turn.
-    with running_site({"DMS_DISK_CHECK_S": "1"}) as site:
-        site.cli("onboard", "--cpu", "1", "--ram", "4GiB", "--disk", "4GiB", "--no-gpu")
-        yield site
 
 
 def public(site: Site, deployment: str) -> int:
@@ -39,42 +22,25 @@ def public(site: Site, deployment: str) -> int:
     return int(next(port["public"] for row in rows for port in row["ports"]))
 
 
-def test_dynamic_port_reaches_the_server(live: Site) -> None:
-    text = (ROOT / "examples" / "web-and-client.yaml").read_text()
-    deployment = str(operations.call(live, "new", Ensemble=text)["EnsembleID"])
-    operations.wait_for_status(live, deployment, "Running")
-    url = f"http://127.0.0.1:{public(live, deployment)}/"
-
-    def answer() -> str:
-        try:
-            return httpx.get(url, timeout=2, trust_env=False).text
-        except httpx.HTTPError:
-            return ""
-
-    assert wait_for(answer, what=url) == "hello from the server\n"
-    operations.shut_down(live, deployment)
-    assert answer() == ""
-
-
-def test_port_taken_on_the_host_is_refused_with_its_number(live: Site) -> None:
+def test_port_taken_on_the_host_is_refused_with_its_number(site: Site) -> None:
     with socket.socket() as taken:
         port = find_free_port()
         taken.bind(("0.0.0.0", port))
         taken.listen()
         tree = operations.make_ensemble("sleep 600", ports=[{"public": port, "private": 80}])
-        shown = operations.wait_for_status(live, operations.deploy(live, tree), "Failed")
+        shown = operations.wait_for_status(site, operations.deploy(site, tree), "Failed")
         assert shown["Allocations"] == []
         assert "no machine fits" in shown["Reason"] and str(port) in shown["Reason"]
         assert any(str(port) in reason["message"] for reason in shown["Reasons"])
-    again = operations.deploy(live, tree)
-    operations.wait_for_status(live, again, "Running")
-    assert public(live, again) == port
-    refused = operations.wait_for_status(live, operations.deploy(live, tree), "Failed")
+    again = operations.deploy(site, tree)
+    operations.wait_for_status(site, again, "Running")
+    assert public(site, again) == port
+    refused = operations.wait_for_status(site, operations.deploy(site, tree), "Failed")
     assert str(port) in refused["Reason"]
-    operations.shut_down(live, again)
+    operations.shut_down(site, again)
 
 
-def test_udp_datagrams_are_echoed_through_a_published_port(live: Site, machine_image: str) -> None:  # noqa: F811
+def test_udp_datagrams_are_echoed_through_a_published_port(site: Site, machine_image: str) -> None:  # noqa: F811
     port = find_free_port(socket.SOCK_DGRAM)
     for wanted in (port, 0):
         tree = operations.make_ensemble(
@@ -82,9 +48,9 @@ def test_udp_datagrams_are_echoed_through_a_published_port(live: Site, machine_i
             image=machine_image,
             ports=[{"public": wanted, "private": 9000, "protocol": "udp"}],
         )
-        deployment = operations.deploy(live, tree)
-        shown = operations.wait_for_status(live, deployment, "Running")
-        number = public(live, deployment)
+        deployment = operations.deploy(site, tree)
+        shown = operations.wait_for_status(site, deployment, "Running")
+        number = public(site, deployment)
         assert number == wanted or not wanted, shown
 
         def echoed(number: int = number) -> bool:
@@ -97,13 +63,13 @@ def test_udp_datagrams_are_echoed_through_a_published_port(live: Site, machine_i
                     return False
 
         wait_for(echoed, what=f"the echo from port {number}")
-        operations.shut_down(live, deployment)
+        operations.shut_down(site, deployment)
 
 
-def test_workload_that_exceeds_its_disk_limit_is_stopped_with_that_reason(live: Site) -> None:
+def test_workload_that_exceeds_its_disk_limit_is_stopped_with_that_reason(site: Site) -> None:
     command = "dd if=/dev/zero of=/tmp/much bs=1M count=96; sleep 600"
-    deployment = operations.deploy(live, operations.make_ensemble(command, disk="64MiB"))
-    (row,) = operations.wait_for_status(live, deployment, "Failed")["Allocations"]
+    deployment = operations.deploy(site, operations.make_ensemble(command, disk="64MiB"))
+    (row,) = operations.wait_for_status(site, deployment, "Failed")["Allocations"]
     assert (row["status"], row["reason"]) == ("failed", "disk_limit")
     assert "its limit is 64 MiB" in row["detail"]
     assert operations.list_containers(deployment) == []
