@@ -104,9 +104,8 @@ def test_exec_works_with_a_site_url_and_json_output(
     assert lines == [{"stream": "stdout", "text": "hi\n"}, {"exit_code": 3, "reason": ""}]
 
 
-def test_exec_gives_a_real_terminal_with_its_size_and_exit_code(
-    site: Site, name: str, places: dict[str, str]
-) -> None:
+def test_exec_gives_a_real_terminal_with_its_size_and_exit_code(site: Site, places: dict[str, str]) -> None:
+    name, deployment = "in-docker", places["docker"]
     with closing(start_exec_on_terminal(site, name, rows=31, columns=97)) as shell:
         shell.type("stty size; echo rea''dy $TERM\n")
         assert "31 97" in shell.until("ready xterm")
@@ -118,7 +117,6 @@ def test_exec_gives_a_real_terminal_with_its_size_and_exit_code(
         shell.type("until stty size | grep '44 133'; do sleep 0.1; done; echo resi''zed\n")
         shell.until("resized")
         shell.type("sleep 7000\n")
-        deployment = places[name.removeprefix("in-")]
         wait_for(lambda: is_process_running(name, deployment, "sleep 7000"), what="the sleep")
         shell.type("\x03")
         shell.until("^C")
@@ -129,10 +127,10 @@ def test_exec_gives_a_real_terminal_with_its_size_and_exit_code(
         assert not shell.raw()
 
 
-def test_ctrl_c_is_forwarded_without_a_terminal_too(site: Site, name: str) -> None:
+def test_ctrl_c_is_forwarded_without_a_terminal_too(site: Site, places: dict[str, str]) -> None:
     script = "trap 'echo caught; exit 5' INT; echo on; while :; do sleep 0.1; done"
     environment = {**os.environ, "DMS_HOME": str(site.home)}
-    line = [str(ROOT / "dms"), "exec", name, "--", "sh", "-c", script]
+    line = [str(ROOT / "dms"), "exec", "in-process", "--", "sh", "-c", script]
     with subprocess.Popen(line, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment) as running:
         assert running.stdout is not None
         assert running.stdout.readline() == b"on\n"

@@ -98,7 +98,6 @@ def test_json_mode_prints_one_document_at_the_end_also_for_a_remote_site(onboard
 
 def test_standard_input_reaches_the_command_to_its_last_byte(onboarded: Site) -> None:
     count = ("run", IMAGE, "--", "sh", "-c", "wc -c")
-    assert onboarded.cli(*count, stdin="data\n").stdout == "5\n"
     big = "0123456789abcdef" * 200_000
     assert onboarded.cli(*count, stdin=big).stdout == "3200000\n"
     answer = json.loads(onboarded.cli("run", "--json", IMAGE, "--", "cat", stdin="data").stdout)

@@ -13,6 +13,7 @@ from pathlib import Path
 import httpx
 import pytest
 
+from tests.support.migrated_databases import copy_into_home
 from tests.support.require import require
 from tests.support.site import ROOT, Site
 
@@ -169,6 +170,7 @@ def test_busy_port_and_unwritable_home_are_reported(odd: Site, tmp_path: Path) -
 def test_ctrl_c_ends_a_site_in_the_foreground_and_home_may_be_an_option(tmp_path: Path) -> None:
     home, person = tmp_path / "fore ground", tmp_path / "person"
     person.mkdir()
+    copy_into_home(home)  # the fixture `odd` shows the first start that migrates
     up = ["up", "--port", "0", "--home", str(home)]
     code, text = typed(up, person / "unused", "Ctrl-C stops", question="Name of this site")
     assert code == 0
