@@ -75,24 +75,32 @@ def test_keys_are_in_no_environment_and_no_argument(live: Site) -> None:
             assert "080112" not in content  # the beginning of a marshalled private key
 
 
-@pytest.mark.parametrize("name", ["web", "worker", "redis"])
-def test_a_killed_process_is_started_again_and_shown(live: Site, name: str) -> None:
-    before = processes(live)[name]
-    os.kill(before["pid"], signal.SIGKILL)
+def wait_until_restarted(site: Site, before: dict[str, Any]) -> None:
+    """Wait until the status shows another process in the place of this one, and the site is ready."""
+    name = before["name"]
 
     def back() -> bool:
-        (entry,) = (one for one in live.processes if one["name"] == name)
+        (entry,) = (process for process in site.processes if process["name"] == name)
         return bool(entry["restarts"] > before["restarts"] and entry["state"] == "running")
 
     wait_for(back, what=f"the restart of {name}", timeout_s=120, every_s=0.2)
-    assert processes(live)[name]["pid"] != before["pid"]
-    wait_for(lambda: live.json("status")["ready"], what="readiness", timeout_s=120, every_s=0.2)
+    assert processes(site)[name]["pid"] != before["pid"]
+    wait_for(lambda: site.json("status")["ready"], what="readiness", timeout_s=120, every_s=0.2)
 
 
-def test_visitors_wait_while_the_web_process_restarts(live: Site) -> None:
-    os.kill(processes(live)["web"]["pid"], signal.SIGKILL)
+@pytest.mark.parametrize("name", ["worker", "redis"])
+def test_a_killed_process_is_started_again_and_shown(live: Site, name: str) -> None:
+    before = processes(live)[name]
+    os.kill(before["pid"], signal.SIGKILL)
+    wait_until_restarted(live, before)
+
+
+def test_visitors_wait_while_a_killed_web_process_is_started_again(live: Site) -> None:
+    before = processes(live)["web"]
+    os.kill(before["pid"], signal.SIGKILL)
     with urllib.request.urlopen(f"{live.url}/livez", timeout=30) as answer:
         assert answer.status == 200
+    wait_until_restarted(live, before)
 
 
 def test_sigterm_stops_everything_within_its_time_and_the_next_start_keeps_the_port(live: Site) -> None:
@@ -125,23 +133,16 @@ def test_killed_supervisor_leaves_no_process_and_does_not_block_the_next_start(l
     assert live.json("status")["ready"]
 
 
-def test_a_stale_pid_file_and_socket_do_not_block_a_start() -> None:
-    with running_site(start=False) as site:
-        home = Home(site.home)
-        home.create()
-        (site.home / "run" / "supervisor.lock").write_text("1\n")
+def test_second_site_starts_beside_the_first_despite_a_stale_pid_file_and_socket(live: Site) -> None:
+    with running_site(start=False, migrated=True) as other:
+        (other.home / "run" / "supervisor.lock").write_text("1\n")
         table.write_json(
-            site.home / "run" / "site.json", {"url": "http://127.0.0.1:1", "pid": 1, "ready": True}
+            other.home / "run" / "site.json", {"url": "http://127.0.0.1:1", "pid": 1, "ready": True}
         )
         with socket.socket(socket.AF_UNIX) as stale:
-            stale.bind(str(home.get_socket_path("redis.sock")))
-        site.up()
-        assert site.json("status")["ready"]
-        assert json.loads((site.home / "run" / "site.json").read_text())["pid"] != 1
-
-
-def test_two_sites_live_side_by_side(live: Site) -> None:
-    with running_site() as other:
+            stale.bind(str(Home(other.home).get_socket_path("redis.sock")))
+        other.up()
+        assert other.document["pid"] != 1
         assert other.url != live.url
         one, two = live.json("status"), other.json("status")
         assert one["ready"] and two["ready"]

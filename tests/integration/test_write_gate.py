@@ -113,6 +113,7 @@ def test_no_write_of_threads_and_processes_is_lost(home: Path) -> None:
         thread.join()
     assert [started.wait(timeout=120) for started in processes] == [0, 0]
     assert value(wrapper(database(home))) == 600
+    assert (home / "db" / "dms.sqlite3.gate").exists()
 
 
 def test_reader_never_waits_and_a_timed_out_writer_reports_the_lock(home: Path) -> None:
@@ -324,10 +325,3 @@ def test_turnstile_stays_usable_after_an_interrupted_wait() -> None:
         signal.signal(signal.SIGUSR2, before)
     turnstile.release()
     assert turnstile.acquire(0.01)
-
-
-def test_django_atomic_uses_the_write_gate(home: Path) -> None:
-    done = process(home, "count", "1")
-    assert done.wait(timeout=60) == 0
-    assert value(wrapper(database(home))) == 1
-    assert (home / "db" / "dms.sqlite3.gate").exists()
