@@ -56,6 +56,7 @@ def test_concurrent_prepares_create_one_site_that_a_later_start_finds(tmp_path):
 
 
 def test_missing_home_files_are_recreated_but_a_missing_site_key_is_an_error(tmp_path):
+    copy_into_home(tmp_path)
     first = end(begin(tmp_path))
     for gone in ("db/nonces.sqlite3", "db/migrated.json"):
         for path in tmp_path.glob(f"{gone}*"):

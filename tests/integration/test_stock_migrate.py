@@ -80,6 +80,7 @@ def test_migrate_refuses_a_different_home_and_accepts_a_moved_one(stock, tmp_pat
         DjangoCommands(tmp_path / name, stock.settings) for name in ("empty", "foreign", "copy")
     )
     assert "share one home" in empty.manage("migrate", code=1)
+    copy_into_home(foreign.home)
     DjangoCommands(foreign.home).manage("migrate")
     assert "has another key" in foreign.manage("migrate", code=1)
     foreign.manage("shell", "-c", JOIN)
