@@ -130,13 +130,22 @@ def tiers(nodes):
     return proxy, app, db
 
 
-def test_named_networks_stay_isolated_across_two_machines(nodes, tiers):
+def test_named_networks_isolate_traffic_and_internet_names_across_two_machines(nodes, tiers):
     left, right = nodes
     proxy, app, db = tiers
     assert [left.page(app, host) for host in ("db", "proxy")] == ["db", "proxy"]
     assert left.fetch_in_one_off("db", [BACK, DEFAULT]) == "db\n"
     assert [right.page(db, host) for host in ("proxy", INTERNET)] == ["", ""]
     assert [left.page(proxy, host) for host in ("db", right.docker.inspect(db).priv_addr)] == ["", ""]
+
+    # Internet names resolve only with a network that is not internal.
+    for execution in (proxy, app):
+        assert INTERNET in left.query_dns(execution, INTERNET_NAME, left.get_router_address(execution))
+    assert left.fetch_in_one_off(INTERNET_NAME, [BACK, DEFAULT]) == "internet\n"
+    # The machine's name server would answer these with an address and with NXDOMAIN.
+    for name in (INTERNET_NAME, "secret.app"):
+        assert "REFUSED" in right.query_dns(db, name, right.get_router_address(db))
+    assert INTERNET not in right.query_dns(db, INTERNET_NAME, ENGINE_RESOLVER)
 
 
 def test_names_of_another_machine_resolve_in_an_internal_network(nodes, tiers):
@@ -150,18 +159,6 @@ def test_names_of_another_machine_resolve_in_an_internal_network(nodes, tiers):
         pytest.xfail("this engine asks no name server in an internal network: moby/moby#47822")
     assert right.page(db, "app") == "app"
     assert left.fetch_in_one_off("db", [BACK]) == "db\n"
-
-
-def test_internet_names_resolve_only_with_a_network_that_is_not_internal(nodes, tiers):
-    left, right = nodes
-    proxy, app, db = tiers
-    for execution in (proxy, app):
-        assert INTERNET in left.query_dns(execution, INTERNET_NAME, left.get_router_address(execution))
-    assert left.fetch_in_one_off(INTERNET_NAME, [BACK, DEFAULT]) == "internet\n"
-    # The machine's name server would answer these with an address and with NXDOMAIN.
-    for name in (INTERNET_NAME, "secret.app"):
-        assert "REFUSED" in right.query_dns(db, name, right.get_router_address(db))
-    assert INTERNET not in right.query_dns(db, INTERNET_NAME, ENGINE_RESOLVER)
 
 
 def test_a_router_without_peers_keeps_internal_networks_apart(nodes, tmp_path):
