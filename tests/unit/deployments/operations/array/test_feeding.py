@@ -60,6 +60,7 @@ def test_only_a_few_tasks_of_a_long_array_are_deployments(site: People) -> None:
     assert Deployment.objects.count() == 4 + NUMBERS.array_queued_max
 
 
+@pytest.mark.sqlite
 def test_task_gets_its_index_and_line_as_literal_environment_values(site: People) -> None:
     array = batch(site, "", Lines=["", "${secret:key} $HOME"])
     spec = load_version_ensemble(array.task(2).deployment.version_id).allocations["main"]
@@ -85,6 +86,7 @@ def test_worker_dying_during_submission_creates_no_duplicate_attempt(
     assert sorted(Deployment.objects.values_list("name", flat=True)) == ["sweep#0", "sweep#1"]
 
 
+@pytest.mark.sqlite
 def test_a_batch_of_tasks_wakes_the_engine_once_and_then_the_array_once(
     site: People, monkeypatch: pytest.MonkeyPatch, django_capture_on_commit_callbacks
 ) -> None:
@@ -139,6 +141,7 @@ def test_retry_resizes_the_waiting_tasks_though_none_has_failed(site: People) ->
     assert sizes == [1 << 28, 1 << 29]
 
 
+@pytest.mark.sqlite
 def test_retry_refuses_a_size_that_no_task_would_get(site: People) -> None:
     array = batch(site, "0")
     with pytest.raises(Refusal, match="none would get the new size"):
@@ -262,6 +265,7 @@ def test_a_closed_account_starts_no_further_task(site: People) -> None:
     assert (array.row.done, array.row.cancelled, array.row.reason) == (1, 4, "the account of bob is closed")
 
 
+@pytest.mark.sqlite
 def test_services_and_tasks_beyond_the_whole_quota_are_refused(site: People) -> None:
     with pytest.raises(Refusal, match="web is a service"):
         batch(site, "0-1", Ensemble=factories.make_ensemble({"web": factories.make_allocation("service")}))
@@ -411,6 +415,7 @@ def test_corrected_sweep_continues_only_its_failed_tasks_with_their_results(site
         ("bob", "0-1", [], "nothing_to_retry"),
     ],
 )
+@pytest.mark.sqlite
 def test_only_the_owner_continues_an_array_and_only_with_its_tasks(site, person, indices, failing, code):
     array = batch(site, "0-1")
     array.finish(*failing)
@@ -419,6 +424,7 @@ def test_only_the_owner_continues_an_array_and_only_with_its_tasks(site, person,
     assert (refused.value.code, array.row.ended) == (code, True)
 
 
+@pytest.mark.sqlite
 def test_grid_whose_values_would_swell_the_command_is_refused(site):
     Node.objects.update(executors={"docker": {"available": True, "detail": "", "hint": ""}})
     with pytest.raises(Refusal, match="characters to the command"):

@@ -215,6 +215,7 @@ def test_job_that_ends_before_the_predicted_start_may_go_ahead(node, owner) -> N
     assert status(deploy(node, owner, 0.25, max_runtime_s=1_140)) == states.PROVISIONING
 
 
+@pytest.mark.sqlite
 def test_deployment_that_can_never_fit_fails_instead_of_queueing(node, owner) -> None:
     deploy(node, owner, 2)
     assert status(deploy(node, owner, 64, queue=True)) == states.FAILED
@@ -374,6 +375,7 @@ def test_waiting_for_a_missing_engine_times_out(node: Node, owner: Identity) -> 
     assert deploy(never, owner, 0.5).status == states.FAILED
 
 
+@pytest.mark.sqlite
 def test_deployment_that_also_lacks_capacity_does_not_wait_for_the_engine(
     node: Node, owner: Identity
 ) -> None:
@@ -471,6 +473,7 @@ def test_a_longer_queue_costs_no_more_queries_on_more_machines(node: Node, owner
     assert few < 50
 
 
+@pytest.mark.sqlite
 def test_rebid_interval_grows_with_the_waiting_time() -> None:
     pauses = [queue.compute_rebid_delay_s(timedelta(seconds=waited)) for waited in (0, 100, 600, 86_400)]
     assert pauses == [15.0, 15.0, 60.0, 120.0]
