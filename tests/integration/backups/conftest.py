@@ -6,11 +6,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.backups import set_up_repository
+from node.backup.models import BackupRepository
+from node.backup.rules.location import RepositoryLocation
+from node.backup.services import seal_repository_location
+from tests.support.backups import KEY
 from tests.support.deployments.volume_copies import VolumeSite
 from tests.support.require import require
 from tests.support.web.people import people as people
 from workers.storage.backup.access import get_backup_work_path
+from workers.storage.backup.restic import Restic
 
 
 @pytest.fixture(autouse=True, scope="module")
@@ -18,10 +22,22 @@ def _restic():
     require("restic")
 
 
-@pytest.fixture
-def site(place: VolumeSite, tmp_path: Path) -> Iterator[VolumeSite]:
+@pytest.fixture(scope="session")
+def empty_repository(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A repository to copy, because restic takes seconds to create one."""
     require("restic")
+    folder = tmp_path_factory.mktemp("restic")
+    Restic(RepositoryLocation(str(folder / "repository"), KEY), folder / "work").init()
+    return folder / "repository"
+
+
+@pytest.fixture
+def site(place: VolumeSite, empty_repository: Path, tmp_path: Path) -> Iterator[VolumeSite]:
     shutil.rmtree(get_backup_work_path(), ignore_errors=True)
-    set_up_repository(tmp_path / "repository")
+    address = str(shutil.copytree(empty_repository, tmp_path / "repository"))
+    restic = Restic(RepositoryLocation(address, KEY), get_backup_work_path("restic"))
+    BackupRepository.objects.create(
+        address=address, sealed=seal_repository_location(restic.location), restic_id=restic.identity()
+    )
     yield place
     shutil.rmtree(get_backup_work_path(), ignore_errors=True)
