@@ -119,24 +119,6 @@ def test_restored_site_decrypts_the_secrets_of_its_stored_settings(tmp_path: Pat
         assert not any(stored[name].encode() in copy for name in ("mail_password", "login_client_secret"))
 
 
-def test_restore_over_the_site_keeps_a_revoked_token_revoked(tmp_path: Path) -> None:
-    file = tmp_path / "site.dmsbackup"
-    with running_site() as site:
-        kept, leaked = (site.ask("/dms/token/new", Name=name) for name in ("kept", "leaked"))
-        site.json("backup", str(file))
-        site.ask("/dms/token/revoke", Key=leaked["Key"])
-        site.cli("down")
-        assert site.json("restore", str(file), "--force")["access"] == {
-            "ended": {"API tokens": ["leaked of admin"]},
-            "to_review": {},
-        }
-        site.up()
-        assert site.json("--token", leaked["Token"], "ps", check=False)["status"] == 401
-        site.json("--token", kept["Token"], "ps")
-        lose(site)
-        assert "leaked of admin" in site.cli("restore", str(file)).stdout
-
-
 def files_in(home: Path) -> set[str]:
     return {path.relative_to(home).as_posix() for path in home.rglob("*") if not path.is_dir()}
 
@@ -202,6 +184,24 @@ def test_backup_includes_every_file_of_the_home_or_lists_it_as_left_out(tmp_path
         assert site.cli("logs", ran).stdout == "said\n"
         site.cli("cp", f"{ran}/main:/out", str(tmp_path / "back"))
         assert (tmp_path / "back").read_text() == "2\n"
+        check_missing_volume_is_refused_until_its_files_return(site)
+
+
+def check_missing_volume_is_refused_until_its_files_return(site: Site) -> None:
+    """Check that nothing starts on the volume `rows`, whose files are only in the lost home."""
+
+    def is_missing() -> bool:
+        (volume,) = (volume for volume in site.read("/volumes/")["items"] if volume["name"] == "rows")
+        return bool(volume["missing_at"])
+
+    run = ("run", "--cpu", "0.1", "-v", "rows:/data", IMAGE, "--")
+    wait_for(is_missing, what="the loss to be noticed")
+    refused = site.cli(*run, "true", check=False)
+    assert refused.returncode and "volumes delete rows" in refused.stderr
+    (saved,) = site.home.with_name("lost").glob("work/volumes/*/rows")
+    shutil.copytree(saved, site.home / "work" / "volumes" / saved.parent.name / "rows")
+    wait_for(lambda: not is_missing(), what="the files to be found")
+    assert site.cli(*run, "ls", "/data").stdout == "rows\n"
 
 
 def test_format_1_backup_restores_and_marks_its_vm_images_as_failed(tmp_path: Path) -> None:
@@ -230,10 +230,12 @@ def image_states(site: Site) -> list[str]:
     return [image["State"] for image in site.json("vm", "image", "list")["Images"]]
 
 
-def test_restore_obstacles_are_reported_and_nothing_changes(tmp_path: Path) -> None:
+def test_obstacles_change_nothing_and_a_forced_restore_keeps_a_revoked_token_revoked(tmp_path: Path) -> None:
     file = tmp_path / "site.dmsbackup"
     with running_site() as site:
+        kept, leaked = (site.ask("/dms/token/new", Name=name) for name in ("kept", "leaked"))
         site.cli("backup", str(file))
+        site.ask("/dms/token/revoke", Key=leaked["Key"])
         site.cli("down")
         did = site.json("status")["did"]
         assert site.json("restore", str(file), check=False)["title"] == "home in use"
@@ -249,15 +251,24 @@ def test_restore_obstacles_are_reported_and_nothing_changes(tmp_path: Path) -> N
         assert answer["title"] == "backup newer"
         assert "the backup is from the later release 0.9.3" in answer["detail"]
         assert f"release {get_release_version()} does not know its migration" in answer["detail"]
+
         forced = site.json("restore", str(file), "--force")
         assert (Path(forced["set_aside"]) / "db" / "dms.sqlite3").exists()
+        assert forced["access"] == {"ended": {"API tokens": ["leaked of admin"]}, "to_review": {}}
         site.up()
         assert site.json("status")["did"] == did
+        assert site.json("--token", leaked["Token"], "ps", check=False)["status"] == 401
+        site.json("--token", kept["Token"], "ps")
+
         assert site.json("backup", "/dev/full", "--overwrite", check=False)["title"] == "invalid request"
         full = no_room(site, tmp_path / "full")
         assert full.returncode == 1
         assert "cannot be written" in full.stderr
         assert not [path for path in tmp_path.iterdir() if "full" in path.name or path.name.startswith(".")]
+
+        # An empty home does not know of the revocation, so the restore lists the token for review.
+        lose(site)
+        assert "leaked of admin" in site.cli("restore", str(file)).stdout
     empty = Site(tmp_path / "nothing")
     assert empty.json("backup", str(tmp_path / "x"), check=False)["title"] == "not found"
     assert not (tmp_path / "nothing").exists()
@@ -343,22 +354,3 @@ def from_the_future(file: Path, target: Path) -> None:
     manifest["version"] = "0.9.3"
     with target.open("wb") as out:
         archive.write_backup_archive(out, manifest, {name: folder / name for name in manifest["files"]})
-
-
-def test_nothing_starts_on_a_volume_whose_files_the_backup_lacks(tmp_path: Path) -> None:
-    require("docker")
-    file, run = tmp_path / "site.dmsbackup", ("run", "--cpu", "0.1", "-v", "rows:/data", IMAGE, "--")
-    with running_site() as site:
-        onboard_when_free(site)
-        site.cli(*run, "touch", "/data/kept")
-        site.cli("backup", str(file))
-        lose(site)
-        site.cli("restore", str(file))
-        site.up()
-        wait_for(lambda: site.read("/volumes/")["items"][0]["missing_at"], what="the loss to be noticed")
-        refused = site.cli(*run, "true", check=False)
-        assert refused.returncode and "volumes delete rows" in refused.stderr
-        (saved,) = site.home.with_name("lost").glob("work/volumes/*/rows")
-        shutil.copytree(saved, site.home / "work" / "volumes" / saved.parent.name / "rows")
-        wait_for(lambda: not site.read("/volumes/")["items"][0]["missing_at"], what="the files to be found")
-        assert site.cli(*run, "ls", "/data").stdout == "kept\n"

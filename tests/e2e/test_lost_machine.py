@@ -166,21 +166,6 @@ def in_volume(site: Site, script: str) -> str:
     ).stdout
 
 
-def test_an_earlier_backup_comes_back_with_the_volumes_of_its_time(tmp_path: Path) -> None:
-    with with_a_volume(tmp_path) as (site, key):
-        site.cli("backups", "now")
-        in_volume(site, "echo second > note")
-        site.cli("backups", "now")
-        assert site.cli("backups", "key").stdout.strip() == key
-        lose(site)
-        words = ("restore", str(tmp_path), "--key-file", "-")
-        assert site.json(*words, stdin="another key", check=False)["title"] == "wrong key"
-        _, first = site.json(*words, "--list", stdin=key)["items"]
-        site.cli(*words, "--snapshot", first["id"][:8], stdin=key)
-        site.up()
-        assert in_volume(site, "cat note; stat -c '%u %g %a' note") == "first\n70 71 640\n"
-
-
 def test_the_schedule_outlives_a_killed_worker_and_old_backups_are_pruned(tmp_path: Path) -> None:
     def backups() -> list[dict[str, Any]]:
         return [one for one in site.ask("/dms/backup/status")["Runs"] if one["Kind"] == "backup"]
@@ -218,7 +203,8 @@ def test_the_schedule_outlives_a_killed_worker_and_old_backups_are_pruned(tmp_pa
 
 def test_large_volumes_are_verified_in_turns_and_a_lost_disk_or_snapshot_is_reported(tmp_path: Path) -> None:
     folder = tmp_path / "disk"
-    with with_a_volume(folder, {"DMS_BACKUP_PROOF_BYTES": "1000"}) as (site, _):
+    with with_a_volume(folder, {"DMS_BACKUP_PROOF_BYTES": "1000"}) as (site, key):
+        assert site.cli("backups", "key").stdout.strip() == key
         site.cli("run", "--cpu", "0.1", "-v", "more:/data", IMAGE, "--", "cp", "/bin/sh", "/data/")
         site.cli("backups", "now")
         said = [proved(site)["Summary"], site.json("backups", "prove")["Summary"]]
@@ -240,31 +226,52 @@ def test_large_volumes_are_verified_in_turns_and_a_lost_disk_or_snapshot_is_repo
         assert site.json("backups", "now")["State"] == "done"
 
 
-def test_page_sets_up_backups_and_damage_fails_the_next_restore_test(tmp_path: Path) -> None:
+def set_up_and_back_up_in_browser(site: Site, repository: Path) -> str:
+    """Return the key of the new repository, once its first backup has passed the restore test."""
+    with run_chromium() as browser, open_window(browser, site, width=390) as window:
+        log_in(window)
+        page = window.open("/backups/")
+        page.get_by_label("Address").fill(str(repository))
+        page.get_by_role("button", name="Set up").click(timeout=WAIT_S * 1000)
+        key = site.cli("backups", "key").stdout.strip()
+        expect(page.locator("#backup-key")).to_have_text(key)
+        page.get_by_role("button", name="back up now").click()
+        expect(page.locator("#last-proof")).to_contain_text("restored and compared", timeout=WAIT_S * 1000)
+        expect(page.locator("#last-backup")).to_contain_text("saved the site")
+        assert (window.violations(), window.overflow(), window.complaints) == ([], 0, [])
+    assert proved(site)["Summary"].startswith("restored and compared the site and 1 volume")
+    return key
+
+
+def check_damage_fails_restore_test(site: Site, repository: Path) -> None:
+    damage_repository(repository)
+    failed = site.cli("backups", "prove", check=False)
+    assert failed.returncode == 1 and "the repository is damaged" in failed.stdout
+    notices = query_column(site, "select title || ': ' || text from node_notice where kind like 'backup%'")
+    assert notices == ["The restore test of the backups failed: The repository is damaged."]
+    assert site.ask("/dms/backup/status")["Trouble"] == "the last restore test failed"
+
+
+def test_damage_is_reported_and_an_intact_copy_restores_an_earlier_backup(tmp_path: Path) -> None:
     require("restic")
     require("docker")
+    repository, intact_copy = tmp_path / "repository", tmp_path / "copy"
     with running_site() as site:
         onboard_when_free(site)
         fill_volume(site)
-        with run_chromium() as browser, open_window(browser, site, width=390) as window:
-            log_in(window)
-            page = window.open("/backups/")
-            page.get_by_label("Address").fill(str(tmp_path))
-            page.get_by_role("button", name="Set up").click(timeout=WAIT_S * 1000)
-            key = site.cli("backups", "key").stdout.strip()
-            expect(page.locator("#backup-key")).to_have_text(key)
-            page.get_by_role("button", name="back up now").click()
-            expect(page.locator("#last-proof")).to_contain_text(
-                "restored and compared", timeout=WAIT_S * 1000
-            )
-            expect(page.locator("#last-backup")).to_contain_text("saved the site")
-            assert (window.violations(), window.overflow(), window.complaints) == ([], 0, [])
-        assert proved(site)["Summary"].startswith("restored and compared the site and 1 volume")
-
-        damage_repository(tmp_path)
-        failed = site.cli("backups", "prove", check=False)
-        assert failed.returncode == 1 and "the repository is damaged" in failed.stdout
-        told = query_column(site, "select title || ': ' || text from node_notice where kind like 'backup%'")
-        assert told == ["The restore test of the backups failed: The repository is damaged."]
-        assert site.ask("/dms/backup/status")["Trouble"] == "the last restore test failed"
+        key = set_up_and_back_up_in_browser(site, repository)
+        in_volume(site, "echo second > note")
+        site.cli("backups", "now")
+        shutil.copytree(repository, intact_copy)
+        check_damage_fails_restore_test(site, repository)
         assert key not in site.log("worker") + site.log("web")
+
+        lose(site)
+        shutil.rmtree(repository)
+        intact_copy.rename(repository)
+        words = ("restore", str(repository), "--key-file", "-")
+        assert site.json(*words, stdin="another key", check=False)["title"] == "wrong key"
+        _, first = site.json(*words, "--list", stdin=key)["items"]
+        site.cli(*words, "--snapshot", first["id"][:8], stdin=key)
+        site.up()
+        assert in_volume(site, "cat note; stat -c '%u %g %a' note") == "first\n70 71 640\n"
