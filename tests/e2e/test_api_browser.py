@@ -55,9 +55,18 @@ def test_a_behavior_is_invoked_with_its_form(window: Visitor) -> None:
     window.complaints.clear()
 
 
-def test_api_reference_has_topics_and_sends_requests_with_the_session(window: Visitor) -> None:
+def test_api_reference_has_topics_that_fit_a_phone_and_sends_requests_with_the_session(
+    window: Visitor,
+) -> None:
     page = window.open("/api/v1/")
     page.get_by_role("main").get_by_role("link", name="API reference").click()
+    page.wait_for_url("**/api/docs/")
+    page.set_viewport_size({"width": 390, "height": 800})
+    descriptions = page.locator(".opblock-tag > small")
+    expect(descriptions.first).to_be_visible()
+    assert min(descriptions.evaluate_all("all => all.map(one => one.offsetWidth)")) > 250
+
+    page.set_viewport_size({"width": 1440, "height": 900})
     page.get_by_role("link", name="Your access").click()
     page.get_by_text("List the caller's valid API tokens").click()
     # The example has members of a schema to which the answer's schema only refers.
@@ -65,11 +74,3 @@ def test_api_reference_has_topics_and_sends_requests_with_the_session(window: Vi
     page.get_by_role("button", name="Try it out").click()
     page.get_by_role("button", name="Execute").click()
     expect(page.locator(".live-responses-table")).to_contain_text('"Tokens"')
-
-
-def test_the_topics_of_the_reference_are_readable_on_a_phone(window: Visitor) -> None:
-    page = window.open("/api/docs/")
-    page.set_viewport_size({"width": 390, "height": 800})
-    descriptions = page.locator(".opblock-tag > small")
-    expect(descriptions.first).to_be_visible()
-    assert min(descriptions.evaluate_all("all => all.map(one => one.offsetWidth)")) > 250

@@ -13,9 +13,9 @@ from typing import Any
 import docker
 import httpx
 import pytest
-from playwright.sync_api import expect
+from playwright.sync_api import Browser, expect
 
-from tests.e2e.browser import log_in, open_window, run_chromium
+from tests.e2e.browser import log_in, open_window
 from tests.support.examples import is_soak
 from tests.support.live.operations import IMAGE, list_containers, onboard_when_free, remove_all_work
 from tests.support.require import require
@@ -101,6 +101,13 @@ def lab() -> Iterator[Site]:
         yield found.host
 
 
+@pytest.fixture(scope="module")
+def cookies(lab: Site, browser: Browser) -> str:
+    """Somebody is logged in on the lab's site."""
+    with open_window(browser, lab) as window:
+        return log_in(window)
+
+
 def lines(site: Site, **asked: str) -> Iterator[tuple[str, dict[str, Any]]]:
     """Yield the lines of usage of each machine, with its name."""
     for node in site.read("/nodes/")["items"]:
@@ -147,14 +154,13 @@ def test_usage_totals_match_the_containers(lab: Site) -> None:
         print(*last, sep="\n")
 
 
-def test_usage_page_shows_who_fills_a_machine_in_one_click(lab: Site) -> None:
+def test_usage_page_shows_who_fills_a_machine_in_one_click(lab: Site, browser: Browser, cookies: str) -> None:
     wait_for(
         lambda: lab.ask("/dms/node/usage/list", By="deployment")["Total"] == DEPLOYMENT_COUNT,
         timeout_s=60,
         what="usage",
     )
-    with run_chromium() as browser, open_window(browser, lab) as window:
-        log_in(window)
+    with open_window(browser, lab, state=cookies) as window:
         page = window.open("/usage/?by=node")
         page.get_by_role("link", name="Who uses gpu").click()
         expect(page.locator("tbody .name")).to_have_count(2)
@@ -169,12 +175,13 @@ def test_usage_page_shows_who_fills_a_machine_in_one_click(lab: Site) -> None:
 @pytest.mark.parametrize(
     ("width", "theme"), rotate([(1440, "dark"), (390, "light")], 1, others=pytest.mark.soak)
 )
-def test_pages_with_much_data_are_accessible_and_do_not_overflow(lab: Site, width: int, theme: str) -> None:
+def test_pages_with_much_data_are_accessible_and_do_not_overflow(
+    lab: Site, browser: Browser, cookies: str, width: int, theme: str
+) -> None:
     nodes = [f"/nodes/{node['id']}/" for node in lab.read("/nodes/")["items"]]
     lists = ["/", "/deployments/", "/nodes/", "/people/", "/teams/", "/queue/", "/audit/", "/admin/"]
     usage = [f"/usage/?by={by}" for by in ("person", "team", "deployment", "deployment&period=week")]
-    with run_chromium() as browser, open_window(browser, lab, width=width, theme=theme) as window:
-        log_in(window)
+    with open_window(browser, lab, width=width, theme=theme, state=cookies) as window:
         for path in (*lists, *usage, *nodes[:2], "/admin/deployments/deployment/"):
             window.open(path)
             assert (window.violations(), window.overflow() <= 0) == ([], True), path

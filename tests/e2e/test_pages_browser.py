@@ -38,6 +38,7 @@ def test_a_stranger_is_asked_to_log_in(site: Site, browser: Browser) -> None:
     with open_window(browser, site) as window:
         page = window.open("/deployments/")
         assert page.url.endswith("/login/?next=/deployments/")
+        assert window.violations() == []
         page.get_by_label("Name").fill("admin")
         page.get_by_label("Password").fill("wrong")
         page.get_by_role("button", name="Log in").click()
@@ -372,9 +373,6 @@ def test_a_token_is_made_and_revoked(window: Visitor) -> None:
 def test_every_page_is_accessible_and_does_not_overflow(
     site: Site, browser: Browser, cookies: str, width: int, theme: str
 ) -> None:
-    with open_window(browser, site) as stranger:
-        stranger.open("/login/")
-        assert stranger.violations() == []
     items = site.json("get", "deployments")["items"]
     node = f"/nodes/{site.document['node_id']}/"
     paths = [
