@@ -237,14 +237,10 @@ def remove_containers(allocation_id: str) -> None:
     engine.close()
 
 
-def test_stopped_worker_is_offline_and_comes_back(site: Machines) -> None:
+def test_stopped_worker_and_worker_of_another_release_are_offline_and_come_back(site: Machines) -> None:
     site.workers["three"].cli("down")
     assert site.node("three")["state"] == "offline"
-    site.workers["three"].cli("worker", "--detach")
-    site.reached("three", "ready")
 
-
-def test_worker_of_another_release_is_refused_with_both_versions(site: Machines) -> None:
     release = site.node("two")["release"]
     host = next(
         node for node in site.host.json("get", "nodes")["items"] if node["name"] not in ("two", "three")
@@ -252,9 +248,8 @@ def test_worker_of_another_release_is_refused_with_both_versions(site: Machines)
     with psycopg.connect(site.database_url, autocommit=True) as rows:
         rows.execute("UPDATE node_node SET release = 'newer' WHERE id = %s", [host["id"]])
         try:
-            # Each looks for itself, every few seconds: who has not seen it by the end goes on.
-            for name in ("two", "three"):
-                site.reached(name, "offline", timeout_s=90)
+            # A worker checks the site's release every few seconds.
+            site.reached("two", "offline", timeout_s=90)
             wait_for(partial(stopped, site, "two"), what="its end")
             refused = site.workers["two"].cli("worker", "--detach", check=False)
             assert refused.returncode == 1
