@@ -7,8 +7,8 @@ import pytest
 from playwright.sync_api import expect
 
 from dmsweb.client import Client
-from tests.e2e.browser import log_in, open_window
-from tests.support.live.result_copies import IMAGE, TRAINING, wait_for_copies
+from tests.e2e.browser import Visitor, log_in, open_window
+from tests.support.live.result_copies import IMAGE, wait_for_copies
 from tests.support.live.timers import COPY_TIMERS
 from tests.support.require import require
 from tests.support.services import wait_for
@@ -17,14 +17,15 @@ from tests.support.workers import Machines, run_machines
 pytestmark = pytest.mark.timeout(600)
 # The first attempt runs for ever, the second one fails, and the third one finishes.
 THREE_ATTEMPTS = """
-mkdir -p out; found=$(ls out | grep -c attempt); touch out/attempt$found; echo found $found
+mkdir -p out; echo weights | md5sum >out/weights.md5
+found=$(ls out | grep -c attempt); touch out/attempt$found; echo found $found
 case $found in 0) while sleep 0.5; do date +%s > next; mv next out/time; done;; 1) exit 1;; esac
 """
 
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Machines]:
-    """A host and the worker node `rack`, both onboarded. A test that stops the node starts it again."""
+    """A host and the worker node `rack`, both onboarded."""
     for requirement in ("assets", "docker", "postgres", "redis"):
         require(requirement)
     with run_machines(COPY_TIMERS) as machines:
@@ -35,47 +36,36 @@ def cluster() -> Iterator[Machines]:
         yield machines
 
 
-def test_files_tab_shows_the_copy_while_the_worker_node_is_off(browser, cluster):
-    site, worker = cluster.host, cluster.workers["rack"]
-    with Client(home=site.home) as client:
-        job = client.run(IMAGE, ["sh", "-c", TRAINING], name="checkpoints", results="out", on="rack")
-        try:
-            wait_for_copies(site, 1)
-            worker.cli("down")
-            for width in (1440, 390):
-                with open_window(browser, site, width=width) as window:
-                    log_in(window)
-                    page = window.open(f"/deployments/{job.id}/")
-                    card = page.get_by_role("region", name="Results")
-                    expect(card.locator("#results-copy")).to_contain_text("from")
-                    with page.expect_download() as download:
-                        page.get_by_role("link", name="Download results").click()
-                    with tarfile.open(download.value.path()) as archive:
-                        assert "out/weights.md5" in archive.getnames()
-                    card.get_by_role("link", name="All").click()
-                    expect(
-                        page.get_by_text("rack is unreachable, so this is the site's copy")
-                    ).to_be_visible()
-                    expect(page.get_by_role("button", name="New folder")).to_have_count(0)
-                    assert window.overflow() == 0
-                    page.get_by_role("link", name="weights.md5", exact=True).click()
-                    expect(page.locator(".files-text")).to_contain_text("  -")
-                    assert window.complaints == []
-        finally:
-            worker.cli("machines", "worker", "--detach")
-            job.stop()
+def check_copy_is_shown(window: Visitor, deployment: str) -> None:
+    page = window.open(f"/deployments/{deployment}/")
+    card = page.get_by_role("region", name="Results")
+    expect(card.locator("#results-copy")).to_contain_text("from")
+    with page.expect_download() as download:
+        page.get_by_role("link", name="Download results").click()
+    with tarfile.open(download.value.path()) as archive:
+        assert "out/weights.md5" in archive.getnames()
+    card.get_by_role("link", name="All").click()
+    expect(page.get_by_text("rack is unreachable, so this is the site's copy")).to_be_visible()
+    expect(page.get_by_role("button", name="New folder")).to_have_count(0)
+    assert window.overflow() == 0
+    page.get_by_role("link", name="weights.md5", exact=True).click()
+    expect(page.locator(".files-text")).to_contain_text("  -")
+    assert window.complaints == []
 
 
-def test_job_resumes_elsewhere_from_its_results_copy_and_again_after_a_failure(browser, cluster):
+def test_copy_is_shown_and_the_job_resumes_from_it_elsewhere_and_again_after_a_failure(browser, cluster):
     site, worker = cluster.host, cluster.workers["rack"]
-    cluster.reached("rack", "ready")
     with Client(home=site.home) as client:
         job = client.run(IMAGE, ["sh", "-c", THREE_ATTEMPTS], name="training", results="out", on="rack")
         wait_for_copies(site, 1)
         worker.cli("down")
         try:
             with open_window(browser, site) as window:
-                log_in(window)
+                cookies = log_in(window)
+                check_copy_is_shown(window, job.id)
+                with open_window(browser, site, width=390, state=cookies) as narrow_window:
+                    check_copy_is_shown(narrow_window, job.id)
+
                 page = window.open(f"/deployments/{job.id}/")
                 expect(page.get_by_role("button", name="Continue elsewhere")).to_be_visible()
                 page.get_by_role("button", name="Continue elsewhere").click()
@@ -93,4 +83,6 @@ def test_job_resumes_elsewhere_from_its_results_copy_and_again_after_a_failure(b
                 assert site.cli("logs", "training").stdout == "found 2\n"
                 assert window.complaints == []
         finally:
+            # Only the worker can remove the container of the first attempt.
             worker.cli("machines", "worker", "--detach")
+            site.cli("stop", job.id, check=False)
