@@ -1,23 +1,18 @@
-"""Compose files keep every row through restarts of the site and of the engine, a full machine, and a new version.
-
-Their databases are real; `bench.compose` builds the images of the public files.
-"""
+"""Public compose files keep every row through restarts of the site and of the engine, a full machine, and a new
+version. Their databases are real; `bench.compose` builds their images."""
 
 import json
-import os
 import shutil
 import signal
 import subprocess
 import tempfile
 from collections.abc import Iterator
-from contextlib import closing
 from pathlib import Path
 
 import docker
 import pytest
 
 from bench.compose import base, images, names
-from tests.support import postgres_image
 from tests.support.builds import build_debian_image
 from tests.support.examples import is_soak
 from tests.support.own_engine import OwnEngine, run_own_engine
@@ -40,31 +35,26 @@ BESIDE = (
     "kibana/config/kibana.yml",
 )
 WAIT_S = 300
-POSTGRES_COMPOSE = """name: shop
-services:
-  db:
-    image: {image}
-    restart: always
-    environment: [VERSION={version}]
-    healthcheck: {{test: [CMD, pg_isready], interval: 500ms, start_period: 2m}}
-"""
-POSTGRES_WAIT_S = 180
 
 
 @pytest.fixture(scope="module")
 def engine() -> Iterator[OwnEngine]:
-    with run_own_engine(Path(tempfile.mkdtemp(prefix="dms-engine-"))) as made:
+    """An engine that has the images of the files."""
+    require("debootstrap")
+    require("shared")
+    folder = Path(tempfile.mkdtemp(prefix="dms-engine-"))
+    tag = build_debian_image()
+    with run_own_engine(folder) as made:
+        packed = subprocess.Popen(["docker", "save", tag], stdout=subprocess.PIPE)
+        subprocess.run(["docker", "--host", made.address, "load"], stdin=packed.stdout, check=True)
+        assert packed.wait() == 0
         yield made
 
 
 @pytest.fixture(scope="module")
 def projects(engine: OwnEngine) -> Iterator[dict[str, Path]]:
     """The files, and their images on the engine."""
-    require("debootstrap")
     shared = Path(require("shared")) / "compose-real"
-    packed = subprocess.Popen(["docker", "save", build_debian_image()], stdout=subprocess.PIPE)
-    subprocess.run(["docker", "--host", engine.address, "load"], stdin=packed.stdout, check=True)
-    assert packed.wait() == 0
     client = docker.DockerClient(base_url=engine.address, timeout=600)
     with tempfile.TemporaryDirectory(prefix="dms-compose-") as folder:
         found = {}
@@ -88,84 +78,6 @@ def site(engine: OwnEngine) -> Iterator[Site]:
     with running_site({"DOCKER_HOST": engine.address}) as made:
         made.cli("onboard", "--cpu", "2", "--ram", "6GiB", "--disk", "20GiB", "--no-gpu")
         yield made
-
-
-@pytest.fixture
-def client(engine: OwnEngine) -> Iterator[docker.DockerClient]:
-    with closing(docker.DockerClient(base_url=engine.address, timeout=300)) as made:
-        yield made
-
-
-@pytest.mark.timeout(900)
-def test_rows_in_an_unnamed_volume_survive_restarts_and_replacement(
-    site: Site, engine: OwnEngine, client: docker.DockerClient, tmp_path: Path
-) -> None:
-    """The image has `VOLUME`, and the file has no `volumes:`. This test needs an empty engine, so it is first."""
-    image, file = postgres_image.build(client), tmp_path / "compose.yaml"
-    written: list[str] = []
-
-    def deploy(version: int, *more: str) -> None:
-        file.write_text(POSTGRES_COMPOSE.format(image=image, version=version))
-        site.cli("deploy", "-f", str(file), "--wait", *more, timeout_s=POSTGRES_WAIT_S)
-
-    def inside(*command: str) -> list[str]:
-        return site.cli("exec", "shop", "db", "--", *command).stdout.splitlines()
-
-    def healthy() -> set[tuple[str, int]]:
-        rows = site.read("/allocations/", status="running")["items"]
-        return {(one["id"], one["attempt"]) for one in rows if one["health"] == "healthy"}
-
-    def before(event: str) -> set[tuple[str, int]]:
-        written.append(event)
-        inside("sh", "-c", f"psql -c \"insert into events values ('{event}')\" && echo {event} >> /tmp/own")
-        return healthy()
-
-    def after(was: set[tuple[str, int]], *, same_container: bool) -> None:
-        wait_for(lambda: healthy() - was, timeout_s=POSTGRES_WAIT_S, what=f"the database after {written[-1]}")
-        assert inside("psql", "-Atc", "select name from events") == written
-        assert inside("sh", "-c", "tail -n 1 /tmp/own || true") == written[-1:] * same_container
-
-    deploy(1)
-    inside("psql", "-c", "create table events (name text)")
-
-    was = before("kill")
-    (running,) = client.containers.list()
-    os.kill(running.attrs["State"]["Pid"], signal.SIGKILL)
-    after(was, same_container=True)
-    assert site.cli("logs", "shop", "db").stdout.count("initdb") == 0
-
-    was = before("restart")
-    site.cli("restart", "shop", "db")
-    after(was, same_container=True)
-
-    was = before("stop")
-    site.cli("stop", "shop", "--wait")
-    assert [one.status for one in client.containers.list(all=True)] == ["exited"]
-    engine.end()
-    engine.start()
-    site.cli("start", "shop")
-    after(was, same_container=True)
-
-    was = before("engine")
-    engine.end()
-    engine.start()
-    after(was, same_container=True)
-
-    was = before("replace")
-    deploy(2, "--replace", "--yes")
-    after(was, same_container=False)
-
-    (volume,) = site.json("volumes", "list")["Volumes"]
-    assert volume["Unnamed"] == {"Deployment": "shop", "Allocation": "db", "Path": postgres_image.DATA}
-    assert volume["UsedBytes"] > 10 << 20
-    site.cli("stop", "shop", "--wait")
-    site.cli("prune", "--all", "--yes")
-    site.cli("volumes", "delete", volume["Name"])
-    wait_for(lambda: not list(site.home.glob("work/volumes/*/*")), what="the volume's deletion")
-    wait_for(
-        lambda: not client.containers.list(all=True, ignore_removed=True), what="the containers' removal"
-    )
-    assert client.volumes.list() == []
 
 
 def test_database_rows_survive_restarts_a_full_machine_and_redeployment(

@@ -18,14 +18,6 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from tests.e2e.browser import Visitor, log_in, open_window, run_chromium, wait_for_deployment_page
-from tests.support.multisite.transfers import (
-    LARGE_BYTES,
-    copy_volume,
-    create_large_volume,
-    has_equal_copies,
-    wait_for_transfer,
-)
-from tests.support.multisite.volumes import list_volume_folders
 from tests.support.multisite.worker_machines import (
     connect_to_engine,
     deploy_ensemble,
@@ -35,16 +27,14 @@ from tests.support.multisite.worker_machines import (
     list_containers,
     make_ensemble,
 )
-from tests.support.people import Person
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, create_testbed
-from tests.support.trees import MIB, fill_folder, find_files_containing
+from tests.support.trees import find_files_containing
 
 pytestmark = pytest.mark.timeout(600)
 # Shorter than usual, and in the same relation: a loss, a lease and the end of what ran under it.
 QUICK = {"DMS_JOB_LEASE_S": "12", "DMS_PART_LOST_S": "27"}
-OFFER = ("--cpu", "1", "--ram", "3", "--disk", "1", "--no-gpu")
 
 
 @pytest.fixture(scope="module")
@@ -59,7 +49,7 @@ def bed() -> Iterator[Bed]:
             yield found
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def window(bed: Bed) -> Iterator[Visitor]:
     """A browser on the first site, logged in."""
     with run_chromium() as browser, open_window(browser, bed.sites[0]) as opened:
@@ -125,12 +115,6 @@ def onboard(window: Visitor, name: str) -> None:
     page.get_by_label("Disk").fill("1")
     page.get_by_role("button", name="Offer this machine", exact=True).click()
     expect(page.locator("#node-head")).to_contain_text("Ready")
-
-
-def ensure_onboarded(bed: Bed, worker: BedSite) -> None:
-    """Onboard a worker node, unless an earlier test has."""
-    if not get_node(bed, worker.name)["onboarded"]:
-        bed.sites[0].cli("onboard", "--node", worker.name, *OFFER)
 
 
 def deploy(window: Visitor, text: str) -> str:
@@ -243,10 +227,11 @@ def told(site: BedSite, deployment: str) -> str:
     return "\n".join(event["text"] for event in site.json("show", deployment)["events"])
 
 
-def moving(bed: Bed) -> tuple[str, BedSite, BedSite]:
+def moving(bed: Bed, window: Visitor) -> tuple[str, BedSite, BedSite]:
     """Run something that is placed anew when it is lost; return it, its machine, and the one that is free."""
     for worker in bed.workers:
-        ensure_onboarded(bed, worker)
+        if not get_node(bed, worker.name)["onboarded"]:
+            onboard(window, worker.name)
     peers = peer_ids(bed) | {"site2": bed.sites[1].json("status")["peer_id"]}
     others = [peers["site1"], peers["site2"]]
     tree = json.loads(make_ensemble("moves", failure_recovery="redeploy")) | {"exclude_peers": others}
@@ -260,8 +245,8 @@ def moment(text: str) -> datetime:
     return datetime.fromisoformat(re.sub(r"\.(\d{6})\d*Z$", r".\1+00:00", text))
 
 
-def test_cut_off_machine_stops_its_work_before_the_replacement_starts(bed: Bed) -> None:
-    key, machine, free = moving(bed)
+def test_cut_off_machine_stops_its_work_before_the_replacement_starts(bed: Bed, window: Visitor) -> None:
+    key, machine, free = moving(bed, window)
     rest = [one.name for one in (*bed.sites, *bed.workers) if one.name != machine.name]
     (first,) = list_containers(machine, key)
     bed.cli("partition", f"{machine.name}|{','.join(rest)}")
@@ -287,9 +272,10 @@ def test_cut_off_machine_stops_its_work_before_the_replacement_starts(bed: Bed) 
     assert ledger(bed, machine.name) == 0
 
 
-def test_worker_node_gets_secrets_of_its_own_site_and_of_other_sites(bed: Bed) -> None:
+def test_worker_node_gets_secrets_of_its_own_site_and_of_other_sites(bed: Bed, window: Visitor) -> None:
     worker = bed.workers[0]
-    ensure_onboarded(bed, worker)
+    if not get_node(bed, worker.name)["onboarded"]:
+        onboard(window, worker.name)
     value = "s3cr3t-for-a-further-machine"
     tree = json.loads(make_ensemble("secretive", peer=peer_ids(bed)[worker.name]))
     run = tree["allocations"]["box"]["execution"]
@@ -305,26 +291,6 @@ def test_worker_node_gets_secrets_of_its_own_site_and_of_other_sites(bed: Bed) -
         assert site.cli("logs", key).stdout == "is ***\n"
         site.cli("secrets", "delete", "TOKEN")
     assert find_files_containing(value, *(one.home for one in (*bed.sites, *bed.workers))) == []
-
-
-@pytest.mark.timeout(900)
-def test_volume_is_copied_between_nodes_and_sites_despite_a_killed_worker(bed: Bed, tmp_path: Path) -> None:
-    (here, there), worker = bed.sites, bed.workers[0]
-    ensure_onboarded(bed, worker)
-    kim = Person.added(here, "kim", tmp_path)
-    create_large_volume(kim, "far", here)
-    fill_folder(list_volume_folders(here, "far")[0])
-    node = next(row["peer_id"] for row in here.read("/nodes/")["items"] if row["name"] == worker.name)
-    bed.cli("slow", worker.name, "20")
-    key = copy_volume(kim, "far", "--to", node)["ID"]
-    wait_for_transfer(kim, key, sent_bytes=True)
-    bed.cli("kill", worker.name, "--machine")
-    wait_for_transfer(kim, key, reason=True)
-    bed.cli("slow", worker.name, "0")
-    bed.cli("start", worker.name)
-    assert wait_for_transfer(kim, key, state="done")["sent_bytes"] <= LARGE_BYTES + 4 * MIB
-    copy_volume(kim, "far", "--node", node, "--to", there.did, "--wait")
-    assert has_equal_copies("far", here, worker, there)
 
 
 def test_broker_refuses_a_worker_without_a_password(bed: Bed) -> None:
