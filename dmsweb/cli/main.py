@@ -71,7 +71,7 @@ def run(arguments: Sequence[str]) -> int:
     except Exception as error:  # noqa: BLE001 - every error of a verb ends as a readable refusal
         from dmsweb.cli.common.errors import translate_unexpected_error
 
-        return _report_refusal(session, translate_unexpected_error(error, session.home))
+        return _report_refusal(session, translate_unexpected_error(error, session))
     return code if isinstance(code, int) else EXIT_DONE
 
 

@@ -5,13 +5,11 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.version import RELEASE, is_older_release
 from deployments.spec.ensemble.job_defaults import RUN_FOLDER
 from dmsweb.client.errors import InvalidArgument
 from dmsweb.client.files.selection.upload import SelectedUpload
 from dmsweb.client.files.upload import prepare_upload
 from dmsweb.client.job_secrets import add_secrets, read_secret_values
-from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 from dmsweb.client.rerun.previous_job import (
     PreviousJob,
     RunIdentity,
@@ -26,6 +24,7 @@ from dmsweb.client.single_task import (
     render_ensemble,
     upload_task_folder,
 )
+from dmsweb.client.site_release import require_current_site
 from dmsweb.client.submission import DeploymentOptions, Submitter, require_valid_ensemble
 lazy from deployments.operations.array.rules.grid import ParameterGrid
 
@@ -82,15 +81,6 @@ class PreparedTask:
         missing_paths = self.upload.explain_missing_paths(output) if self.upload else ""
         hints = [missing_paths] if missing_paths else []
         return hints + (self.script.explain_failure("" if hints else output) if self.script else [])
-
-
-def require_current_site(session: SiteSession) -> None:
-    """Refuse a site of an older minor release than this client, which would skip the fields that it does not know."""
-    with suppress_missing_or_forbidden():
-        release = session.get("/me/").get("release", "")
-        if is_older_release(release, f"{RELEASE.rpartition('.')[0]}.0"):
-            detail = f"the site runs release {release}, and cannot run the scripts of a client of {RELEASE}"
-            raise Refusal("site_too_old", detail, hint="upgrade the site, or use the client of its release")
 
 
 def prepare_task(

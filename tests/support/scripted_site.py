@@ -30,6 +30,7 @@ class ScriptedSite(ThreadingHTTPServer):
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
         self.url = f"http://127.0.0.1:{self.server_port}"
+        self.release = get_release_version()
         self.deployment: dict[str, Any] = {"id": JOB_ID, "name": "train", "status": "Running", "outcome": ""}
         self.deployment |= {"reason": "", "reasons": [], "only_tasks": True, "running_at": None}
         self.deployment["ensemble"] = {"V1": {"allocations": {"main": {}}}}
@@ -102,7 +103,7 @@ class _Handler(BaseHTTPRequestHandler):
                 rows = [row for row in site.instances if row["current"] or params.get("replaced")]
                 self._send_json({"items": rows, "total": len(rows)})
             case ["api", "v1", "me"]:
-                self._send_json({"release": get_release_version()})
+                self._send_json({"release": site.release})
             case ["api", "v1", "events"]:
                 self._send_json({"items": site.events, "total": len(site.events)})
             case ["api", "v1", "allocations", key, "logs"]:

@@ -1,17 +1,21 @@
 """Turns unexpected errors of a verb into refusals that say what to do."""
 
 import traceback
+from contextlib import suppress
 
 from capabilities.rules.database_faults import find_database_refusal
 from capabilities.rules.full_disk import find_disk_full_refusal
 from capabilities.rules.product import CLIENT_ONLY, DMS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.version import RELEASE
 from dmsweb.cli.common.server_only import build_no_server_refusal
-from dmsweb.home import Home
+from dmsweb.cli.common.session import Session
+from dmsweb.client.site_release import UPGRADE_HINT, fetch_older_release
 
 
-def translate_unexpected_error(error: Exception, home: Home) -> Refusal:
+def translate_unexpected_error(error: Exception, session: Session) -> Refusal:
     """Return the refusal that explains `error`. For a fault of dms itself, `trace` holds the traceback."""
+    home = session.home
     if (
         CLIENT_ONLY
         and isinstance(error, ImportError)
@@ -37,10 +41,22 @@ def translate_unexpected_error(error: Exception, home: Home) -> Refusal:
         return Refusal(
             "timed_out", str(error) or "the command took too long", hint=f"{DMS} site status shows what runs"
         )
-    return Refusal(
+    return _find_older_site_refusal(session) or Refusal(
         "internal_error",
         f"the command failed unexpectedly ({type(error).__name__}: {error})",
         status=500,
         hint="this is a bug in dms, not your mistake: please report it with the command that you ran",
         trace="".join(traceback.format_exception(error)),
     )
+
+
+def _find_older_site_refusal(session: Session) -> Refusal | None:
+    """Explain an error by the site's age. Commands ask for that only now, so that they need no further request."""
+    with suppress(Refusal):
+        if session.is_connected and (release := fetch_older_release(session)):
+            detail = (
+                f"the site runs release {release}, and this client of {RELEASE} cannot read its answer; "
+                "the command may have taken effect"
+            )
+            return Refusal("site_too_old", detail, hint=UPGRADE_HINT)
+    return None

@@ -71,6 +71,11 @@ class Session(SiteSession):
             self._client = Transport.connect(self.home, self.url, self.token)
         return self._client
 
+    @property
+    def is_connected(self) -> bool:
+        """Whether the command has turned to the site."""
+        return self._client is not None
+
     def _invoke(self, path: str, payload: Mapping[str, object], timeout_s: float | None) -> object:
         def attempt(ask_first: bool) -> tuple[object, list[str]]:
             response = self.client.call(path, payload, timeout_s=timeout_s, ask_first=ask_first)

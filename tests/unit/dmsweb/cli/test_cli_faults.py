@@ -12,6 +12,7 @@ import pytest
 from dmsweb.cli.common.output import Output, format_reason_line
 from dmsweb.cli.help.table import COMMANDS
 from dmsweb.cli.main import run
+from tests.support.scripted_site import run_scripted_site
 
 pytestmark = pytest.mark.slow
 
@@ -86,6 +87,16 @@ def test_internal_error_prints_one_json_document_and_the_traceback_on_stderr(cap
     assert document["type"] == "urn:dms:problem:internal_error"
     assert "trace" not in document
     assert "RuntimeError: lost" in captured.err
+
+
+@pytest.mark.parametrize(("release", "is_older"), [("0.6.0", True), ("99.0.0", False)])
+def test_answer_that_lacks_a_field_is_blamed_on_an_older_site_only(capsys, release, is_older):
+    with run_scripted_site() as site:
+        site.release = release
+        assert run(["secrets", "list", "--url", site.url, "--token", "t"]) == 1
+    message = capsys.readouterr().err
+    assert (f"the site runs release {release}" in message) == is_older
+    assert ("Traceback" in message) != is_older
 
 
 def test_no_arguments_prints_the_help(capsys):

@@ -4,7 +4,7 @@ import pytest
 
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import RELEASE
-from dmsweb.client.task_preparation import require_current_site
+from dmsweb.client.site_release import require_current_site
 
 
 def test_script_is_refused_only_by_a_site_of_an_older_minor_release():

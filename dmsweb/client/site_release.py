@@ -1,0 +1,24 @@
+"""Recognizes a site that is older than this client. It may skip fields of a request, and lack those of an answer."""
+
+from capabilities.rules.refusal import Refusal
+from capabilities.rules.version import RELEASE, is_older_release
+from dmsweb.client.optional_requests import suppress_missing_or_forbidden
+from dmsweb.client.session import SiteSession
+
+UPGRADE_HINT = "upgrade the site, or use the client of its release"
+
+
+def fetch_older_release(session: SiteSession) -> str | None:
+    """Return the site's release if its minor number is below this client's."""
+    with suppress_missing_or_forbidden():
+        release = session.get("/me/").get("release", "")
+        if is_older_release(release, f"{RELEASE.rpartition('.')[0]}.0"):
+            return release
+    return None
+
+
+def require_current_site(session: SiteSession) -> None:
+    """Refuse an older site, which would run a script without the fields that it does not know."""
+    if release := fetch_older_release(session):
+        detail = f"the site runs release {release}, and cannot run the scripts of a client of {RELEASE}"
+        raise Refusal("site_too_old", detail, hint=UPGRADE_HINT)
