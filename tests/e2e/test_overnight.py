@@ -144,6 +144,7 @@ def test_training_ends_with_the_weights_of_an_undisturbed_run(sites, windows, si
     shutil.copy(Path(__file__).with_name("training.py"), project)
     run = ("run", "--yes", "-d", "--cpu", "1", "--gpu", "1", "--upload", str(project), "--results", "out")
     training, starts = (PYTORCH.build(), "python3", "training.py"), "/work/out/starts"
+    lender.cli("machines", "allow", "images", training[0])
     borrower.cli(*run, "--name", "undisturbed", *training)
     wait_for_starts(borrower, "undisturbed", 1, starts)
     undisturbed = (finish_training(borrower, "undisturbed", tmp_path) / "weights").read_text()
@@ -194,9 +195,8 @@ def test_task_continues_elsewhere_with_its_volume_and_a_workspace_waits(sites, w
     wait_for_starts(borrower, "task", 2, "/data/starts")
     borrower.cli("stop", "task", "--grace", "0")
     wait_for_reason(borrower, "lab", "has taken it back until")
-    assert "Sleeping" in lender.cli("lending").stdout and "sleeping guests" in read_page(
-        windows[0], "/lending/"
-    )
+    assert "Paused" in lender.cli("lending").stdout
+    assert "Paused and sleeping guests" in read_page(windows[0], "/lending/")
     lender.cli("lending", "resume")
     wait_for_starts(borrower, "lab", 2)
     borrower.cli("delete", "lab", "--stop")
