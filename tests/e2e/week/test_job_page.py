@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -73,8 +74,8 @@ def test_page_follows_a_training_through_an_eviction_and_a_restart_of_its_lender
     homes: Homes, tmp_path: Path
 ) -> None:
     site, (lender,) = homes.laptop.site, homes.lenders
-    card = install_card(lender, tmp_path)
-    with open_terminal(homes.laptop, EXAMPLE, *read_readme_command()) as terminal:
+    card, project = install_card(lender, tmp_path / "gpus"), shutil.copytree(EXAMPLE, tmp_path / "project")
+    with open_terminal(homes.laptop, project, *read_readme_command()) as terminal:
         job_id = homes.wait_for_job()
         training = Training(homes, job_id, homes.wait_for_attempt(job_id))
         terminal.wait_for_output("accuracy")
