@@ -123,7 +123,7 @@ def suspend_lender(lender, borrower, guest):
         wait_for_reason(borrower, "training", "unreachable since")
         assert "unreachable since" in borrower.cli("exec", "training", "--", "true", check=False).stderr
         assert "Not answering" in borrower.cli("ps").stdout and "unreachable since" in read_page(guest, "/")
-        wait_until(lambda: "waits for it: training" in list_notices(borrower), "the notice")
+        wait_until(lambda: "still be running: training" in list_notices(borrower), "the notice")
         wait_until(
             lambda: time.monotonic() - began > NUMBERS.node_suspended_s, "a gap that counts as a suspend"
         )

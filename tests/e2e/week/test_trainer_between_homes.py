@@ -39,8 +39,13 @@ class Distilgpt2(Installed):
 
     def fill(self, folder: Path) -> None:
         patterns = ["*.json", "merges.txt", "model.safetensors"]
+        # One worker reuses its connection. To open another fails if HF_HUB_ETAG_TIMEOUT is huge, as for mirrors.
         snapshot_download(
-            "distilbert/distilgpt2", local_dir=folder, allow_patterns=patterns, ignore_patterns="*/*"
+            "distilbert/distilgpt2",
+            local_dir=folder,
+            allow_patterns=patterns,
+            ignore_patterns="*/*",
+            max_workers=1,
         )
 
 
