@@ -153,7 +153,7 @@ def test_node_with_failed_verification_declines_guests_until_its_owner_accepts_t
     bed.cli("kill", host.name)
     bed.cli("start", host.name)
     firewall_becomes(host, State="fails")
-    assert "does not answer the machine itself" in doctor(host)
+    assert "could not connect to the test's listener" in doctor(host)
     assert "firewall of this machine does not hold" in str(deploy(guest, file, ok=False))
     host.cli("firewall", "accept", "--guests-reach-everything")
     key = deploy(guest, file)["id"]

@@ -24,8 +24,7 @@ def test_volumes_outlive_the_upgrade_of_both_sites(tmp_path: Path) -> None:
         dora.cli("delete", dora.deploys("both", one)["id"])
         cleo.writes("early", two)
 
-        for site in bed.sites:
-            bed.upgrade(site)
+        bed.upgrade(one, two)
 
         assert cleo.writes("early") == (True, ["cleo"] * 2)
         assert cleo.get(f"/volumes/{cleo.volumes()['early']['id']}/files/").status_code == 200

@@ -104,8 +104,7 @@ def test_work_in_both_roles_outlives_the_upgrade_of_each_site(release: str, tmp_
         # A site before 0.6 is refused, so nothing can be asked of it between the two upgrades.
         for upgraded in ([one], [two]) if release == V0_6 else ([one, two],):
             before = [work.picture() for work in works]
-            for site in upgraded:
-                bed.upgrade(site)
+            bed.upgrade(*upgraded)
             assert [work.picture() for work in works] == before
             for work in works:
                 assert "far started" in work.here.cli("show", work.ended).stdout

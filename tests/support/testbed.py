@@ -19,6 +19,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -160,17 +161,21 @@ class Bed:
         self.sites = tuple(map(_build_site, document["sites"]))
         self.workers = tuple(map(_build_site, document["workers"]))
 
-    def upgrade(self, site: BedSite) -> None:
-        """Start the first site of an earlier release with this one; return when the others know its release."""
-        self.cli("kill", site.name)
-        replace(
-            require_running_testbed(self.folder), older=len(self.sites) - self.sites.index(site) - 1
-        ).save()
-        self.cli("start", site.name)
-        for other in (one for one in self.sites if one is not site):
-            site.greet(other)
-            other.greet(site)
-            wait_for(partial(_knows_release, other, site), what="the news of the upgrade", timeout_s=120)
+    def upgrade(self, *sites: BedSite) -> None:
+        """Start the first sites of an earlier release with this one; return when the others know their release.
+
+        Sites before 0.6 are refused, so all of them have to be named at once.
+        """
+        for site in sites:
+            self.cli("kill", site.name)
+            older = len(self.sites) - self.sites.index(site) - 1
+            replace(require_running_testbed(self.folder), older=older).save()
+            self.cli("start", site.name)
+        for site, other in product(sites, self.sites):
+            if other is not site:
+                site.greet(other)
+                other.greet(site)
+                wait_for(partial(_knows_release, other, site), what="the news of the upgrade", timeout_s=120)
 
     def readdress(self, site: BedSite) -> None:
         """Give a site its other address; return when the others know it."""
