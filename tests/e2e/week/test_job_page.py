@@ -98,7 +98,7 @@ def test_page_follows_a_training_through_an_eviction_and_a_restart_of_its_lender
         homes.wait_for_copy()
         with training.expect_resume():
             lender.shut_down()
-            expect_text(periods, r"The machine was off: \d")
+            expect_text(periods, r"No contact with the machine: \d")
             expect_text(find_card(page, "Training"), "as the program reported")
             expect_text(find_card(page, "Results"), "last saved files")
             with open_window(browser, site, state=login) as newcomer:
@@ -106,6 +106,7 @@ def test_page_follows_a_training_through_an_eviction_and_a_restart_of_its_lender
                 expect_text(find_card(offline_page, "Metrics"), r"loss\s+\d")
                 assert newcomer.violations() == []
             lender.boot()
+        expect_text(periods, r"The machine was off: \d")  # only the lender can tell
         expect_running_job(page, lender.name)
         assert read_start_time(page) == start_time
         check_all_screens(browser, site, login, job_id, lender.name)
