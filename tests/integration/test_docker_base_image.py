@@ -1,9 +1,12 @@
 """The reserved image: built from this machine when it is missing or stale, once, whoever asks."""
 
 import os
+import platform
+import tempfile
 import uuid
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
@@ -12,6 +15,7 @@ from docker import DockerClient
 
 from capabilities.config.numbers import NUMBERS
 from tests.integration.docker_rig import Rig
+from tests.support.own_engine import run_own_engine
 from workers.executors import registry
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker import launch
@@ -122,6 +126,26 @@ def test_a_helper_image_that_timed_out_is_built_at_the_next_try(
     assert (late.value.cause, late.value.transient) == (Cause.ENGINE_UNREACHABLE, True)
     assert "/" not in late.value.detail
     assert tool.describe_unavailability(rig.deployment) == ""
+
+
+def test_helpers_get_the_sites_python_after_an_upgrade(tmp_path: Path) -> None:
+    with (
+        tempfile.TemporaryDirectory(prefix="dms-engine-") as folder,
+        run_own_engine(Path(folder)) as engine,
+        closing(DockerClient(engine.address)) as client,
+    ):
+        # Release 0.6 has left an image of this name, whose Python cannot run today's programs.
+        base_image.import_layer_as_image(
+            client.api, "dms.local/files:1", base_files.build_busybox_layer(), timeout_s=60
+        )
+        container = base_image.run_with_helper_image(
+            client.api,
+            tmp_path / "lock",
+            lambda: client.containers.create(base_image.WITH_PYTHON, ["python3", "-V"], network_mode="none"),
+        )
+        container.start()
+        container.wait()
+        assert container.logs().decode().strip() == f"Python {platform.python_version()}"
 
 
 def test_executor_registry_returns_one_instance_per_node_and_process() -> None:

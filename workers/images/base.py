@@ -5,11 +5,12 @@ busybox it holds only busybox. Otherwise it holds the machine's shell, tools and
 two small replacements for wget and httpd. Limit the time of wget with `timeout 5 wget ..`, because Debian 12's busybox
 crashes on `wget -T`.
 
-The site's own helpers run in `dms.local/files:1`, which never has busybox, so they work alike on every machine.
+The site's own helpers run in `dms.local/files`, which never has busybox, so they work alike on every machine.
 """
 
 import platform
 import sys
+import sysconfig
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -27,7 +28,8 @@ from workers.storage.fetch.image import add_fetch_command
 REPOSITORY = OWN
 REFERENCE = "dms.local/base:1"
 # The machine's shell, tools and Python, for the site's own helpers. No ensemble can name it.
-WITH_PYTHON = "dms.local/files:1"
+# It is built only when it is missing, and an older Python cannot run their programs. So its tag is the version.
+WITH_PYTHON = f"dms.local/files:{sysconfig.get_python_version()}"
 CONTENT_LABEL = "dms.content"
 MACHINES = {"x86_64": "amd64", "amd64": "amd64", "aarch64": "arm64", "arm64": "arm64"}
 PATH = "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin"

@@ -69,6 +69,10 @@ class Tunnels:
             first = next(output)
         except StopIteration, OSError:
             raise build_unreachable_error("the tunnel through the engine did not open") from None
+        if first[0] and len(first) > 1:  # the engine's own error, where the program's verdict has one byte
+            raise build_unreachable_error(
+                f"the tunnel through the engine did not open: {first.decode(errors='replace').strip()}"
+            )
         if first[0]:
             raise OSError(first[0], os.strerror(first[0]))
         stream.settimeout(None)
