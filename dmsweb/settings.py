@@ -345,7 +345,6 @@ SPECTACULAR_SETTINGS = {
     "SWAGGER_UI_SETTINGS": """{
         deepLinking: true, docExpansion: "none", defaultModelsExpandDepth: -1, plugins: [resolveOnlyParts],
     }""",
-    "REDOC_DIST": "SIDECAR",
     "POSTPROCESSING_HOOKS": [
         "dmsweb.api.schema.add_behaviors",
         "dmsweb.api.schema.add_examples",

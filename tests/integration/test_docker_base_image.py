@@ -130,8 +130,7 @@ def test_a_helper_image_that_timed_out_is_built_at_the_next_try(
 
 def test_helpers_get_the_sites_python_after_an_upgrade(tmp_path: Path) -> None:
     with (
-        tempfile.TemporaryDirectory(prefix="dms-engine-") as folder,
-        run_own_engine(Path(folder)) as engine,
+        run_own_engine(Path(tempfile.mkdtemp(prefix="dms-engine-"))) as engine,
         closing(DockerClient(engine.address)) as client,
     ):
         # Release 0.6 has left an image of this name, whose Python cannot run today's programs.

@@ -13,6 +13,8 @@ class Command(SiteCommand, collectstatic.Command):
 
     def handle(self, **options: Any) -> Any:
         """Collect the files."""
+        # Swagger's viewer comes in one package with this other viewer, which has half of its size and no page.
+        options["ignore_patterns"] = [*options["ignore_patterns"], "redoc"]
         if options["dry_run"]:
             return super().handle(**options)
         with guard_static_collection(self.progress):
