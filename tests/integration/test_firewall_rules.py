@@ -136,10 +136,14 @@ def test_update_of_an_own_deployment_closes_and_reopens_egress(bed: Bed, tmp_pat
     key = deploy(host, write_ensemble(tmp_path, on(("web", host), metadata=named)))["id"]
     assert reaches(host, key, INTERNET)
     host.cli(
-        "apply", "-f", write_ensemble(tmp_path, on(("web", host), metadata=named, egress="none")), "--wait"
+        "apply",
+        "-f",
+        write_ensemble(tmp_path, on(("web", host), metadata=named, egress="none")),
+        "--wait",
+        "--yes",
     )
     assert [reaches(host, key, INTERNET), reaches(host, key, PRINTER)] == [False, False]
-    host.cli("apply", "-f", write_ensemble(tmp_path, on(("web", host), metadata=named)), "--wait")
+    host.cli("apply", "-f", write_ensemble(tmp_path, on(("web", host), metadata=named)), "--wait", "--yes")
     becomes(host, key, {INTERNET: True, PRINTER: True})
     shut_down(host, key)
 

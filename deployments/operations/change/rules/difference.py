@@ -98,6 +98,8 @@ def diff_ensembles(
         if old[name].hash == new[name].hash:
             return Item(name, Fate.STAYS, fields)
         known_causes = tuple((causes or {}).get(name, ()))
+        if before.egress != after.egress:
+            known_causes += ("the deployment's egress differs",)
         return Item(
             name,
             Fate.CHANGES,

@@ -105,3 +105,9 @@ def test_difference_of_a_long_text_shows_the_changed_word() -> None:
     (member,) = diff_fields(*({"cmd": f"{'word ' * 100}{last} end"} for last in ("old", "new")))
     assert member.before.endswith("word old end") and member.after.endswith("word new end")
     assert len(member.after) < 100
+
+
+def test_new_egress_is_named_as_the_cause_of_a_replacement() -> None:
+    before = make_shop_ensemble(make_service())
+    difference = between(before, before | {"egress": "none"})
+    assert {item.causes for item in difference.allocations} == {("the deployment's egress differs",)}
