@@ -63,7 +63,10 @@ def test_curves_follow_lightning_through_a_new_column_and_a_resume(tmp_path):
         for name, content in sorted(files.items()):
             folder.write(content, name)
         metrics = folder.load_metrics()
-        assert not [note for note in metrics.notes if "logged a" not in note]
+        # One value that goes back may also be a final validation. Only the next one shows the resume.
+        is_undecided = len(files.get("lightning_logs/version_1/metrics.csv", "").splitlines()) == 2
+        omissions = [note.partition(" of ")[0] for note in metrics.notes if "logged a" not in note]
+        assert omissions == ["Left out 1 value"] * is_undecided
 
     assert metrics.files == [f"out/lightning_logs/version_{version}/metrics.csv" for version in (1, 0)]
     assert folder.load_points() == {
