@@ -40,6 +40,8 @@ class ReloadGuardMiddleware:
             return _take_page(request, request.GET[TICKET]) or _redirect_to_form(request)
         if request.method != "POST":
             return self.get_response(request)
+        if TICKET in request.GET:
+            _drop_ticket(request)
         watcher = _WriteWatcher()
         with connection.execute_wrapper(watcher):
             response = self.get_response(request)
@@ -57,6 +59,14 @@ class _WriteWatcher:
     def __call__(self, execute: Callable[..., Any], sql: str, *arguments: object) -> Any:
         self.has_written |= sql.lstrip().startswith(WRITES)
         return execute(sql, *arguments)
+
+
+def _drop_ticket(request: HttpRequest) -> None:
+    """Hide the used ticket that a form on a stored page sends along. Views would pass it on in their redirects."""
+    query = request.GET.copy()
+    del query[TICKET]
+    request.META["QUERY_STRING"] = query.urlencode()
+    request.GET = QueryDict(request.META["QUERY_STRING"])  # type: ignore[assignment]
 
 
 def _is_page_after_form(request: HttpRequest, response: HttpResponse) -> bool:

@@ -25,7 +25,11 @@ def any_view(request: HttpRequest) -> HttpResponse:
     return HttpResponse(f"answer to {request.method}", status=int(request.POST.get("status", 200)))
 
 
-urlpatterns = [path("any/", any_view)]
+def echo_query(request: HttpRequest) -> HttpResponse:
+    return HttpResponse(f"{request.GET.urlencode()} {request.get_full_path()}")
+
+
+urlpatterns = [path("any/", any_view), path("query/", echo_query)]
 
 
 @pytest.fixture
@@ -76,3 +80,9 @@ def test_any_view_that_changes_something_is_answered_with_a_redirect(people: Any
 @pytest.mark.parametrize("fields", [{}, {"name": "dora", "status": "422"}], ids=["preview", "refusal"])
 def test_preview_and_refused_form_are_answered_directly(people: Any, fields: dict[str, str]) -> None:
     assert people.client("bob").post("/any/", FORM | fields).text == "answer to POST"
+
+
+@pytest.mark.urls(__name__)
+def test_form_on_a_stored_page_hands_no_ticket_to_its_view(people: Any) -> None:
+    answer = people.client("bob").post("/query/?q=crop&shown=used", FORM)
+    assert answer.text == "q=crop /query/?q=crop"
