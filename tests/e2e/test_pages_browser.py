@@ -345,7 +345,7 @@ def test_a_phone_without_script_opens_the_menu_and_searches(
 
 def test_the_site_serves_its_font(window: Visitor) -> None:
     loaded = window.open("/").evaluate(
-        """async () => (await document.fonts.load('13px "Inter Variable"')).length"""
+        """async () => (await document.fonts.load('13px "Inter Variable"', 'e')).length"""
     )
     assert loaded == 1
 
