@@ -56,7 +56,7 @@ def test_sleeping_container_on_a_lent_machine_survives_pruning_and_waits_for_cap
     asking, providing = sites
     key = deploy(asking, make_ensemble(COUNTS_STARTS) | {"sleep_after": "5s"}, Name="guest")
     wait_until_asleep(asking, key)
-    assert key not in providing.cli("prune", "--all", "--all-owners", "--json").stdout
+    assert key not in providing.cli("prune", "--all", "--all-owners", "--yes", "--json").stdout
     wait_for_status(providing, other := deploy(providing, request_whole_core()), "Running")
     held = curl(asking, call(asking, "open/token/new", EnsembleID=key, Port=8000)["Token"])
     wait_for(lambda: asking.read(f"/deployments/{key}/")["queue_place"] == 1, timeout_s=60, what="its place")

@@ -77,7 +77,7 @@ def test_sites_discover_each_other_from_one_bootstrap_address(bed):
         peers = {get_peer_id(other) for other in bed.sites} - {get_peer_id(site)}
         wait_for(functools.partial(in_dht, site, peers), timeout_s=30, what="the DHT to know everybody")
         score = site.json("peers", "score")["Score"]
-        assert {one["Meaning"] for one in score.values()} == {"it takes part"}
+        assert {one["Meaning"] for one in score.values()} == {"it takes part"}, score
 
 
 def test_reply_records_its_source_address(bed):

@@ -27,7 +27,7 @@ from workers.p2p.loop.connections.links import LinkManager
 from workers.p2p.loop.host import HostComponents
 from workers.p2p.loop.limits import MessageMemory
 from workers.p2p.loop.outside import SiteCallbacks, SiteResponse
-from workers.p2p.rules.framing import FrameError, prefix_with_length, read_prefixed_frame
+from workers.p2p.rules.framing import FrameError, FrameTooLargeError, prefix_with_length, read_prefixed_frame
 
 logger = logging.getLogger(__name__)
 PROBLEM_MAX_BYTES = 65_536
@@ -128,7 +128,7 @@ class ActorProtocol:
             try:
                 with trio.fail_after(NUMBERS.p2p_message_timeout_s):
                     data = await read_prefixed_frame(read, NUMBERS.p2p_message_max_bytes)
-            except FrameError:
+            except FrameTooLargeError:
                 self.penalize(peer_id, "size")
                 raise
             except Refusal as busy:

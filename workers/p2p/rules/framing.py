@@ -12,16 +12,20 @@ class FrameError(ValueError):
     """A message is too large, or its stream ended before it was complete."""
 
 
+class FrameTooLargeError(FrameError):
+    """Only this is the sender's fault. A stream also ends early when its line is slow, or breaks."""
+
+
 def prefix_with_length(data: bytes) -> bytes:
     """Return the message with its length in front."""
     return len(data).to_bytes(LENGTH_BYTES, "little") + data
 
 
 def parse_frame_length(head: bytes, max_bytes: int) -> int:
-    """Return the length in `head`; FrameError when it is more than `max_bytes`."""
+    """Return the length in `head`; FrameTooLargeError when it is more than `max_bytes`."""
     length = int.from_bytes(head, "little")
     if length > max_bytes:
-        raise FrameError(f"message too large: {length} bytes, at most {max_bytes}")
+        raise FrameTooLargeError(f"message too large: {length} bytes, at most {max_bytes}")
     return length
 
 

@@ -20,6 +20,7 @@ from tests.support.services import wait_for
 
 kademlia = pytest.importorskip("libp2p.kad_dht.pb.kademlia_pb2")
 varint = pytest.importorskip("libp2p.utils.varint")
+actors = pytest.importorskip("workers.p2p.loop.actor_protocol")
 bounding = pytest.importorskip("workers.p2p.loop.connections.peer_limits")
 building = pytest.importorskip("workers.p2p.loop.host")
 failures = pytest.importorskip("workers.p2p.loop.connections.failures")
@@ -274,3 +275,24 @@ def test_idontwant_messages_do_not_count_as_a_flood(monkeypatch):
         host = make()
         strangers.stranger(host.addresses[0], says)
     assert "flood" not in reasons
+
+
+@pytest.mark.parametrize(
+    ("length", "is_invalid"), [(100, False), (2**40, True)], ids=["cut off", "too large"]
+)
+def test_message_lowers_a_score_only_if_its_sender_is_at_fault(length, is_invalid):
+    deeds = []
+
+    async def says(own, peer, connection):
+        stream = await own.new_stream(peer, [actors.format_inbox_protocol(host.handle.inbox)])
+        await stream.write(length.to_bytes(8, "little") + b"{")
+        await stream.close_write()
+        with pytest.raises(failures.LIBP2P_ERRORS):
+            await stream.read(1)
+        lines = host.look("score").get(str(own.get_id()), {}).get("Reasons", ())
+        deeds.extend(line["deed"] for line in lines)
+
+    with run_hosts() as make:
+        host = make()
+        strangers.stranger(host.addresses[0], says)
+    assert ("invalid" in deeds) == is_invalid
