@@ -47,7 +47,7 @@ def vouch(page: Page, sub: str, *, deny: bool = False) -> None:
         page.get_by_role("button", name="Deny").click()
     else:
         page.locator("input[name=sub]").fill(sub)
-        page.get_by_role("button", name="Authorize").click()
+        page.get_by_role("button", name="Authorize", exact=True).click()
 
 
 def fine(window: Visitor) -> None:

@@ -57,7 +57,7 @@ def offer_and_pool(owner: Visitor, admin: Visitor) -> None:
     page.get_by_label("Invitation link").fill(link)
     page.get_by_role("button", name="Show the invitation").click()
     page.get_by_role("button", name="Join", exact=True).click()
-    expect(page.locator("#nodes")).to_contain_text("Lends to you")
+    expect(page.locator("#nodes")).to_contain_text("Lends you nothing at present")
 
 
 def test_owner_pools_a_machine_sees_its_work_and_pauses_lending(sites: tuple[Site, Site]) -> None:
