@@ -66,7 +66,7 @@ def _drop_ticket(request: HttpRequest) -> None:
     query = request.GET.copy()
     del query[TICKET]
     request.META["QUERY_STRING"] = query.urlencode()
-    request.GET = QueryDict(request.META["QUERY_STRING"])  # type: ignore[assignment]
+    request.GET = QueryDict(request.META["QUERY_STRING"])
 
 
 def _is_page_after_form(request: HttpRequest, response: HttpResponse) -> bool:
