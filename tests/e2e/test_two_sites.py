@@ -239,7 +239,7 @@ def test_sites_are_joined_and_separated_in_the_browser(sites):
         page.get_by_role("link", name="Connections between sites").click()
         expect(page.locator("#peers")).to_contain_text(a.url)
         clean(at_b)
-        page.get_by_role("button", name="Test the connection to").first.click()
+        page.locator("#peers tr", has_text=a.url).get_by_role("button", name="Test the connection to").click()
         expect(page.get_by_role("status").first).to_contain_text("It answered")
         assert calls(b, did(a)) == (0, "")
 
