@@ -4,10 +4,10 @@
 
 A run takes five to twelve minutes, and the release installs its browser libraries with npm.
 
-    figure           measures                                                             ratio to release 0.5
+    figure           measures                                                             ratio to release 0.6
     release-one      median time from submitting one container to Running                 0.97
-    release-fifty    median time until fifty deployments of one container all run         0.81
-    release-task     processor time of all processes for one of fifty short tasks         1.00
+    release-fifty    median time until fifty deployments of one container all run         0.98
+    release-task     processor time of all processes for one of fifty short tasks         0.88
 
 Django takes half of a task's processor time to build queries, and no single call stands out.
 """
