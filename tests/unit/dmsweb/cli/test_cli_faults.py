@@ -99,6 +99,14 @@ def test_answer_that_lacks_a_field_is_blamed_on_an_older_site_only(capsys, relea
     assert ("Traceback" in message) != is_older
 
 
+def test_changed_secret_names_the_command_that_restarts_its_users(capsys, monkeypatch):
+    answer = {"Name": "KEY", "New": False, "Restarts": [], "UsedBy": [{"ID": "0123abcd", "Name": "shop"}]}
+    monkeypatch.setattr("dmsweb.cli.common.session.Session.call", lambda *_: answer)
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"a new value")))
+    assert run(["secrets", "set", "KEY", *SITE]) == 0
+    assert "secrets set KEY --restart" in capsys.readouterr().out
+
+
 def test_no_arguments_prints_the_help(capsys):
     assert run([]) == 2
     err = capsys.readouterr().err
