@@ -8,9 +8,9 @@ Memory is the PSS of all processes of one site, while the other is down. A site 
 because the periodic tasks for that service keep their normal intervals. The largest costs are beat's query for new
 work, and Celery's event loop.
 
-    ratio to release 0.6   alone
-    processor time         0.96
-    disk writes            0.97
+    ratio to release 0.6   alone   pooled
+    processor time         0.96    0.61
+    disk writes            0.97    0.68
     memory                 1.09
 
 The release ran on Python 3.11. Measure memory in a fresh clone: libraries load some packages of the tests if they
