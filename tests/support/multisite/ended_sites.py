@@ -54,7 +54,8 @@ def check_end_and_new_invitation(site: BedSite, gone: BedSite, common: BedSite, 
     for path in ("/public/hello", "/public/status"):
         assert f"has ended its agreement with {gone.name} on" in get_refusal(gone, site, path)
     said = f"has ended its agreement with {gone.did}"
-    assert said in list_placement_refusals(gone, pinned)
+    # It has learnt of the end from these refusals, and no longer asks for a bid.
+    assert f"{site.name} did not bid: it does not lend to this site" in list_placement_refusals(gone, pinned)
     assert gone.cli("peers", "ping", site.did, check=False).returncode == 1
     assert check_capability(site, gone, "/public/hello") == 1
     for name in (gone.did, gone.json("peers", "self")["listen_addr"].split(",")[0]):
