@@ -113,8 +113,8 @@ from dmsweb.cli.main import run
 assert run(sys.argv[1:]) == 0
 print("\\n", *(name for name in sys.modules.keys() - before if hasattr(sys.modules[name], "__file__")))
 """
-# urllib3 loads these if they are installed.
-OPTIONAL = {"brotli", "_brotli", "backports"}
+# urllib3 and `traceback` load these if they are installed.
+OPTIONAL = {"brotli", "_brotli", "backports", "_missing_stdlib_info"}
 
 
 @pytest.mark.parametrize(
