@@ -152,7 +152,6 @@ def test_job_that_failed_from_a_cuda_fault_resumes_with_its_results(lender, borr
     assert job["status"] == "Completed", job
 
 
-@pytest.mark.any_engine
 def test_failing_user_command_does_not_mark_a_card_faulty(lender, borrower):
     assert (
         borrower.cli("run", "--yes", "--gpu", "1", IMAGE, "nvidia-container-cli", check=False).returncode

@@ -240,7 +240,7 @@ def test_bad_command_fails_as_for_a_service(rig: Rig, command: str) -> None:
     assert (job.exit_code, job.detail) == (service.exit_code, service.detail)
 
 
-@pytest.mark.parametrize("kind", [pytest.param("task", marks=pytest.mark.any_engine), "service"])
+@pytest.mark.parametrize("kind", ["task", "service"])
 @pytest.mark.parametrize(
     ("command", "first_line", "mode", "cause"),
     [

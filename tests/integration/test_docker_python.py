@@ -124,7 +124,6 @@ def machine(rig: Rig, image: str, tmp_path: Path) -> Machine:
     return machine
 
 
-@pytest.mark.any_engine
 def test_job_keeps_its_versions_while_a_new_job_gets_the_newest(machine: Machine) -> None:
     files = {"requirements.txt": "alpha"}
     pins, output = machine.run(files, SHOW_ALPHA)
