@@ -24,8 +24,13 @@ S3_KEYS = {"AWS_ACCESS_KEY_ID": "the-access-key", "AWS_SECRET_ACCESS_KEY": "the-
 
 def set_up_repository(folder: Path) -> Restic:
     """Give the site of this process a new repository in a folder, without a schedule."""
+    Restic(RepositoryLocation(str(folder), KEY), get_backup_work_path("restic")).init()
+    return register_repository(folder)
+
+
+def register_repository(folder: Path) -> Restic:
+    """Let the site of this process use the repository that is in a folder."""
     restic = Restic(RepositoryLocation(str(folder), KEY), get_backup_work_path("restic"))
-    restic.init()
     BackupRepository.objects.create(
         address=str(folder), sealed=seal_repository_location(restic.location), restic_id=restic.identity()
     )

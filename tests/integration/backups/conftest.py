@@ -6,10 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from node.backup.models import BackupRepository
 from node.backup.rules.location import RepositoryLocation
-from node.backup.services import seal_repository_location
-from tests.support.backups import KEY
+from tests.support.backups import KEY, register_repository
 from tests.support.deployments.volume_copies import VolumeSite
 from tests.support.require import require
 from tests.support.web.people import people as people
@@ -34,10 +32,6 @@ def empty_repository(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture
 def site(place: VolumeSite, empty_repository: Path, tmp_path: Path) -> Iterator[VolumeSite]:
     shutil.rmtree(get_backup_work_path(), ignore_errors=True)
-    address = str(shutil.copytree(empty_repository, tmp_path / "repository"))
-    restic = Restic(RepositoryLocation(address, KEY), get_backup_work_path("restic"))
-    BackupRepository.objects.create(
-        address=address, sealed=seal_repository_location(restic.location), restic_id=restic.identity()
-    )
+    register_repository(shutil.copytree(empty_repository, tmp_path / "repository"))
     yield place
     shutil.rmtree(get_backup_work_path(), ignore_errors=True)
