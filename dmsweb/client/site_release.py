@@ -1,4 +1,4 @@
-"""Recognizes a site that is older than this client. It may skip fields of a request, and lack those of an answer."""
+"""Recognizes a site that is older than this client. Such a site may ignore new fields, and answer without them."""
 
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import RELEASE, is_older_release

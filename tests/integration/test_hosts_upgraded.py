@@ -59,7 +59,7 @@ def test_tokens_secrets_hooks_uploads_and_logs_outlive_the_first_machine(commit,
         start_released(first, commit, tmp_path / "release", port := find_free_port())
         onboard_when_free(first)
         did, token = first.document["did"], first.token
-        first.json("secrets", "set", "word", stdin="kept")  # its text needs an answer of today
+        first.json("secrets", "set", "word", stdin="kept")  # without --json, the command needs a newer site
         run_printing_task(first, tmp_path, "old", "/in/index", '{path: /in, bundle: "${folder:pages}"}')
         (bundle,) = (path.name for path in first.home.glob("work/volumes/*/.files/bundles/*"))
         first.cli("deploy", "-f", str(tmp_path / "compose.yaml"), "--name", "shop", "--wait")

@@ -28,7 +28,7 @@ from workers.storage.fetch.image import add_fetch_command
 REPOSITORY = OWN
 REFERENCE = "dms.local/base:1"
 # The machine's shell, tools and Python, for the site's own helpers. No ensemble can name it.
-# It is built only when it is missing, and an older Python cannot run their programs. So its tag is the version.
+# The tag is Python's version: the node builds only a missing image, and an older Python cannot run the helpers.
 WITH_PYTHON = f"dms.local/files:{sysconfig.get_python_version()}"
 CONTENT_LABEL = "dms.content"
 MACHINES = {"x86_64": "amd64", "amd64": "amd64", "aarch64": "arm64", "arm64": "arm64"}

@@ -51,7 +51,7 @@ def translate_unexpected_error(error: Exception, session: Session) -> Refusal:
 
 
 def _find_older_site_refusal(session: Session) -> Refusal | None:
-    """Explain an error by the site's age. Commands ask for that only now, so that they need no further request."""
+    """Return a refusal if the site is older than this client. Only a failed command asks, to save a request."""
     with suppress(Refusal):
         if session.is_connected and (release := fetch_older_release(session)):
             detail = (

@@ -73,7 +73,7 @@ class Session(SiteSession):
 
     @property
     def is_connected(self) -> bool:
-        """Whether the command has turned to the site."""
+        """Whether the command has opened its connection to the site."""
         return self._client is not None
 
     def _invoke(self, path: str, payload: Mapping[str, object], timeout_s: float | None) -> object:

@@ -57,8 +57,10 @@ def put(session: Session, name: str, file: str, restart: bool, team: str) -> Non
     def render(out: Output) -> None:
         out.print_line(f"{response['Name']} is {'stored' if response['New'] else 'changed'}")
         for entry in response["Restarts"]:
-            user, problem = entry["Name"], entry["Problem"]
-            out.print_line(f"not restarted: {user}: {problem}" if problem else f"restarting {user}")
+            deployment, problem = entry["Name"], entry["Problem"]
+            out.print_line(
+                f"not restarted: {deployment}: {problem}" if problem else f"restarting {deployment}"
+            )
         deployments = [user for user in response["UsedBy"] if not _format_kind_prefix(user)]
         if deployments and not restart and not response["New"]:
             out.print_line(

@@ -13,7 +13,7 @@ class FrameError(ValueError):
 
 
 class FrameTooLargeError(FrameError):
-    """Only this is the sender's fault. A stream also ends early when its line is slow, or breaks."""
+    """A message is too large. Unlike a stream that ends early, this is always the sender's fault."""
 
 
 def prefix_with_length(data: bytes) -> bytes:

@@ -13,7 +13,7 @@ class Command(SiteCommand, collectstatic.Command):
 
     def handle(self, **options: Any) -> Any:
         """Collect the files."""
-        # Swagger's viewer comes in one package with this other viewer, which has half of its size and no page.
+        # The package of Swagger's viewer also contains ReDoc, which is large and which no page uses.
         options["ignore_patterns"] = [*options["ignore_patterns"], "redoc"]
         if options["dry_run"]:
             return super().handle(**options)
