@@ -52,7 +52,11 @@ class FirewallWatch:
         self._failed_proofs = 0  # in a row
 
     def poll(self, node: Node) -> None:
-        """Look once."""
+        """Look once. An engine that does not answer says nothing about the firewall, so the stored state stays."""
+        with suppress(ExecutorError):
+            self._poll_or_raise(node)
+
+    def _poll_or_raise(self, node: Node) -> None:
         with self._lock:
             if not settings.FIREWALL:
                 record_firewall_verification(node, FirewallVerification(False))
@@ -63,21 +67,26 @@ class FirewallWatch:
             except ExecutorError as error:
                 logger.debug("looking at the firewall: %s", error.detail)
                 self._due = 0.0  # the machine may be another one when its engine is back
+                if error.cause is Cause.ENGINE_UNREACHABLE:
+                    raise
                 if _reload_status(node).state in (State.HOLDS, State.FAILS):
                     return  # the last proof stands, and no guest starts meanwhile
                 verification = FirewallVerification(False, error.detail, NOT_LOADED_HINT)
             record_firewall_verification(node, verification)
 
     def require_verified(self, node: Node) -> None:
-        """Raise ExecutorError unless the firewall holds. One that is not known to hold is proved first."""
+        """Raise ExecutorError unless the firewall holds. One that is not known to hold is proved first.
+
+        If the engine does not answer, its own error is raised, so that the start waits for it.
+        """
         if self._clock() > self._polled_at + NUMBERS.firewall_look_s + NUMBERS.beat_look_s:
-            self.poll(node)  # the periodic look rests on a node without work
+            self._poll_or_raise(node)  # the periodic look rests on a node without work
         if _reload_status(node).state is State.HOLDS:
             return
         with self._lock:  # a proof that runs is the one that counts
             if _reload_status(node).state is not State.HOLDS and self._clock() >= self._verified_at + FRESH_S:
                 self._due = 0.0
-        self.poll(node)
+        self._poll_or_raise(node)
         if _reload_status(node).state is not State.HOLDS:
             # The cause is the owner's business: it would tell a guest where the machine is weak.
             detail = (

@@ -10,6 +10,8 @@ from deployments.placement.bids.services.bidding import offers
 from deployments.rules.versions import build_desired_allocations
 from node.firewall.decline_reasons import list_firewall_decline_reasons
 from node.firewall.rules.egress import FirewallVerification
+from node.firewall.rules.standing import State
+from node.firewall.selectors import get_firewall_status
 from node.firewall.services import record_firewall_verification, set_firewall_waiver, update_firewall_rule
 from node.models import NodeEvent
 from tests.support import plain_executor
@@ -21,6 +23,10 @@ from tests.support.deployments.guest_jobs import (
     request_bid,
 )
 from tests.support.executor_package import use_executor_package
+from workers.executors.base import Cause, ExecutorError
+from workers.executors.docker.engine import Engine
+from workers.executors.docker.executor import DockerExecutor
+from workers.network.firewall.watch import FirewallWatch
 
 BROKEN = FirewallVerification(False, "nft is missing", "apt install nftables")
 
@@ -148,3 +154,15 @@ def test_executor_with_a_network_outside_the_firewall_gets_only_unguarded_work(n
         assert is_declined(guest)
         update_firewall_rule(node, "lab", reach="everything", by=owner)
         assert not is_declined(guest)
+
+
+def test_silent_engine_delays_a_start_and_does_not_count_as_a_failed_proof(node, tmp_path):
+    engine = Engine({"DOCKER_HOST": f"unix://{tmp_path}/gone.sock"})
+    watch = FirewallWatch(DockerExecutor(node.identity.did, tmp_path, engine=engine))
+
+    watch.poll(node)
+    with pytest.raises(ExecutorError) as caught:
+        watch.require_verified(node)
+
+    assert caught.value.cause is Cause.ENGINE_UNREACHABLE
+    assert get_firewall_status(node).state is State.UNPROVED
