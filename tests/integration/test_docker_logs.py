@@ -25,6 +25,12 @@ pytestmark = pytest.mark.ci
 SOCKET = Path(resolve_engine_socket())
 
 
+def test_tail_counts_a_line_that_was_written_in_pieces_once(rig: Rig) -> None:
+    execution_id = rig.start("sh", "-c", "echo first; printf 'epoch 1: '; sleep 0.5; echo done")
+    rig.ended(execution_id)
+    assert b"".join(rig.docker.read_logs(execution_id, stream="stdout", tail=1)) == b"epoch 1: done\n"
+
+
 def test_stdout_and_stderr_are_separate_and_tail_returns_the_last_lines(rig: Rig) -> None:
     execution_id = rig.start("sh", "-c", "for i in 1 2 3; do echo out $i; echo err $i >&2; done")
     rig.ended(execution_id)

@@ -115,20 +115,25 @@ def _build_params(wanted: tuple[int, ...], tail: int | None, query: LogQuery) ->
 def _widen_tail(
     engine: Engine, container: str, wanted: tuple[int, ...], tail: int, since: datetime | None
 ) -> tuple[int | None, int]:
-    """Return how many last lines of both streams contain `tail` lines of the wanted stream, and how many to skip.
+    """Return how many last lines of both streams contain `tail` lines of the wanted stream, and the frames to skip.
 
-    The engine counts the tail over both streams, and drops the unwanted stream only afterwards. Each line is a frame.
+    The engine counts the tail over both streams, and drops the unwanted stream only afterwards. For Docker each frame
+    is a line. Podman sends a frame for each piece in which a line was written.
     """
     requested_tail: int | None = tail
     while requested_tail:
         params = _build_params((1, 2), requested_tail, LogQuery(since=since))
-        seen = [
-            number in wanted
+        frames = [
+            (number, not engine.traits.podman or entry.endswith(b"\n"))
             for batch in _stream_entries(engine, container, params, _never)
-            for number, _ in batch
+            for number, entry in batch
         ]
-        if sum(seen) >= tail or len(seen) < requested_tail:
-            return requested_tail, max(sum(seen) - tail, 0)
+        line_ends = [ends_line for number, ends_line in frames if number in wanted]
+        line_starts = [index for index in range(len(line_ends)) if index == 0 or line_ends[index - 1]]
+        if len(line_starts) >= tail:
+            return requested_tail, line_starts[-tail]
+        if len(frames) < requested_tail:
+            break
         requested_tail *= WIDEN
     return requested_tail, 0
 
