@@ -13,6 +13,7 @@ from docker import APIClient
 from docker.errors import APIError
 
 from deployments.spec.formats.archives import BUFFER_BYTES, coalesce_chunks, open_chunk_stream
+from workers.executors.docker.rules.container import DOCKER_SHM_BYTES
 from workers.executors.docker.rules.documents import PathFacts
 
 # Podman answers these with the status 500.
@@ -25,14 +26,18 @@ class PodmanClient(APIClient):
     def create_container_from_config(
         self, config: Mapping[str, Any], name: str | None = None, platform: str | None = None
     ) -> Any:
-        """Create a container. As in Docker, a capability that is both dropped and added counts as added."""
+        """Create a container.
+
+        As in Docker, a capability that is both dropped and added counts as added, and /dev/shm has 64 MiB.
+        """
         host = config.get("HostConfig") or {}
         dropped = [
             capability
             for capability in host.get("CapDrop") or ()
             if capability not in (host.get("CapAdd") or ())
         ]
-        document = {**config, "HostConfig": {**host, "CapDrop": dropped}}
+        defaults = {} if host.get("IpcMode") else {"ShmSize": DOCKER_SHM_BYTES}
+        document = {**config, "HostConfig": {**defaults, **host, "CapDrop": dropped}}
         try:
             return super().create_container_from_config(document, name, platform)  # type: ignore[no-untyped-call]
         except APIError as error:
