@@ -25,6 +25,7 @@ from tests.integration.docker_registry import (
     write_docker_config,
 )
 from tests.integration.docker_rig import Rig
+from tests.support.engine import get_traits
 from tests.support.services import find_free_port
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
@@ -376,7 +377,7 @@ def test_only_a_pull_that_stands_still_times_out(store: Registry, docker_client:
 def test_pull_that_waits_for_its_turn_advances_with_the_others(
     store: Registry, docker_client: DockerClient
 ) -> None:
-    if (traits := Engine().traits).podman or traits.copies_of_layers > 1:
+    if (traits := get_traits(docker_client)).podman or traits.copies_of_layers > 1:
         pytest.skip("only Docker's classic store downloads three layers at a time for all pulls together")
     for number in range(4):
         push(docker_client, f"{store.host}/turn:{number}", size=4 << 20)

@@ -6,6 +6,7 @@ must run in the same network namespace: `NewerEngine.entered`.
 
 import json
 import os
+import resource
 import shutil
 import signal
 import subprocess
@@ -118,6 +119,8 @@ def _docker(folder: Path) -> list[str]:
 def _podman(folder: Path) -> list[str]:
     libraries = next(DEBIAN.glob("usr/lib/*/libc.so.6")).parent
     loader = next(libraries.glob("ld-linux*"))
+    _, open_files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    _, processes = resource.getrlimit(resource.RLIMIT_NPROC)
     files = {
         "helpers/netavark": f"""#!/bin/sh
             exec "{loader}" --library-path "{libraries}" "{DEBIAN}/usr/lib/podman/netavark" "$@"
@@ -125,7 +128,8 @@ def _podman(folder: Path) -> list[str]:
         "containers.conf": f"""
             [containers]
             seccomp_profile = "{CONDA_FORGE}/share/containers/seccomp.json"
-            default_ulimits = []
+            # A build would ask for more, which root cannot grant on every machine.
+            default_ulimits = ["nofile={open_files}:{open_files}", "nproc={processes}:{processes}"]
             [network]
             network_backend = "netavark"
             firewall_driver = "iptables"
