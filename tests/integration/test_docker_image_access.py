@@ -24,7 +24,7 @@ from tests.integration.docker_registry import (
     write_docker_config,
 )
 from tests.integration.docker_rig import Rig
-from tests.support.engine import is_podman
+from tests.support.engine import is_podman, skip_on_podman
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.order import ExecutionRequest
@@ -267,6 +267,7 @@ def thesis(rig: Rig, public: Registry, docker_client: DockerClient) -> Iterator[
         docker_client.images.remove(str(image.id), force=True)
 
 
+@skip_on_podman("cannot ask a registry whether an image is public, without pulling it")
 def test_guest_runs_a_manually_built_image_only_if_it_is_offered(
     rig: Rig, thesis: str, docker_client: DockerClient
 ) -> None:
@@ -343,7 +344,7 @@ def test_registry_of_a_guest_cannot_claim_an_image_that_is_not_offered(
     rig: Rig, public: Registry, thesis: str, docker_client: DockerClient
 ) -> None:
     claimed, image = f"{public.host}/{uuid.uuid4().hex}:1", docker_client.images.get(thesis)
-    image.tag(claimed)
+    image.tag(*parse_repository_tag(claimed))
     list(docker_client.api.push(claimed, stream=True))
     docker_client.api.remove_image(claimed)
     assert refusal(rig, claimed, **GUEST).cause is Cause.IMAGE_UNAUTHORIZED
