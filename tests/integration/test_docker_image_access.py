@@ -267,7 +267,6 @@ def thesis(rig: Rig, public: Registry, docker_client: DockerClient) -> Iterator[
         docker_client.images.remove(str(image.id), force=True)
 
 
-@skip_on_podman("cannot ask a registry whether an image is public, without pulling it")
 def test_guest_runs_a_manually_built_image_only_if_it_is_offered(
     rig: Rig, thesis: str, docker_client: DockerClient
 ) -> None:
@@ -294,6 +293,7 @@ def test_build_of_a_guest_cannot_read_an_image_that_is_not_offered(
         rig.docker.prepare(build(text.format(thesis), "true", **GUEST))
 
 
+@skip_on_podman("cannot ask a registry whether an image is public, without pulling it")
 def test_guest_runs_a_manually_pulled_public_image(
     rig: Rig, public: Registry, docker_client: DockerClient
 ) -> None:

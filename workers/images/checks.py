@@ -235,7 +235,7 @@ def _pull_and_record(engine: Engine, request: ExecutionRequest, private: ImageAc
         earlier = next((listed_image for listed_image in before if listed_image["Id"] == image_id), None)
         denied = find_image_denial(engine, earlier, request, private) if earlier else None
         if earlier and denied and _is_false_claim(engine, earlier, denied, request):
-            _disown(engine, document, earlier)
+            _disown(engine, document, earlier, _parse_repository(image))
         if not login.header or _is_public(engine, image, request.cancelled):
             private.grant(image_id, EVERYBODY if _is_open_to_guests(image) else OWN_SITE)
         # A pull does not take an image away from the others if the machine's owner has put it there.
@@ -266,11 +266,14 @@ def _parse_repository(image: str) -> str:
     return str(parse_repository_tag(normalize_image_name(image))[0])
 
 
-def _disown(engine: Engine, document: Image, earlier: Image) -> NoReturn:
-    """Take the names of a pull away from somebody else's image, and refuse it."""
+def _disown(engine: Engine, document: Image, earlier: Image, repository: str) -> NoReturn:
+    """Take the names of a pull from `repository` away from somebody else's image, and refuse it."""
     keys: tuple[Literal["RepoTags", "RepoDigests"], ...] = ("RepoTags", "RepoDigests")
     for key in keys:
         for name in set(document.get(key) or ()) - set(earlier.get(key) or ()):
+            # Podman lists a new digest under the owner's names too, and removing one of those deletes the image.
+            if _parse_repository(name) != repository:
+                continue
             with engine.translate_errors(f"removing the name {name}"), suppress(NotFound):
                 engine.client().remove_image(name, force=True, noprune=True)
     raise ExecutorError(
