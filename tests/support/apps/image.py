@@ -89,7 +89,7 @@ class Image:
                 answer = engine.api.import_image_from_data(
                     iter(lambda: tar.stdout.read(1 << 20), b""),
                     repository=name,
-                    changes=[f"ENV PATH={PATH} PYTHONPATH=/opt/packages"],
+                    changes=[f"ENV PATH={PATH}", "ENV PYTHONPATH=/opt/packages"],
                 )
             assert tar.returncode == 0, command
             assert engine.images.list(name), answer
