@@ -135,7 +135,10 @@ class RemoteTerminal:
             document = json.loads(self._socket.recv(NUMBERS.stream_open_timeout_s))
         except (*CLOSED_ERRORS, TimeoutError, ValueError) as error:
             self.close()
-            code = "node_away" if isinstance(error, ChannelBrokenError) else "exec_failed"
+            if isinstance(error, ChannelBrokenError):
+                code = "node_away"
+            else:
+                code = "no_answer" if isinstance(error, TimeoutError) else "exec_failed"
             raise OpenFailedError(code, f"{unopened}: {str(error) or 'no answer'}") from None
         if "started" not in document:
             self.close()

@@ -113,7 +113,8 @@ class AllocationTerminals:
                 mark_unclaimed(folder)
             return start_upload(UploadTarget(volume.node, volume_id=volume.pk), command, start)
         except ExecutorError as error:
-            raise OpenFailedError("exec_failed", error.detail) from error
+            code = str(error.cause) if error.cause is Cause.ENGINE_UNREACHABLE else "exec_failed"
+            raise OpenFailedError(code, error.detail) from error
 
     def runs(self, allocation_id: str) -> bool:
         """Say whether the allocation's execution runs, as its executor sees it."""

@@ -6,7 +6,7 @@ import subprocess
 from contextlib import ExitStack
 from datetime import timedelta
 from pathlib import Path
-from unittest.mock import patch
+from unittest.mock import DEFAULT, patch
 
 import pytest
 from django.conf import settings
@@ -33,12 +33,14 @@ from tests.support.deployments.volume_copies import place as place
 from tests.support.live.restore import restore_volume
 from tests.support.require import require
 from tests.support.trees import MIB, describe_folder
+from workers.executors.docker.engine import build_unreachable_error
 from workers.storage.backup.access import get_backup_work_path, open_site_repository
 from workers.storage.backup.volumes import owners, snapshots
 from workers.storage.backup.volumes.mirror import trim_mirrors
 from workers.storage.backup.volumes.mount_view import build_mount_view_command, can_create_mount_view
 from workers.storage.backup.volumes.restore import delete_fetched_snapshots, restore_snapshot_to_folder
 from workers.storage.backup.volumes.snapshots import back_up_volumes, run_requested_backups
+from workers.streams import terminals
 
 
 def filled(folder: Path) -> None:
@@ -93,6 +95,26 @@ def test_volumes_of_a_lost_machine_are_restored_with_or_without_root(
     expected = describe_folder(folder)
     assert describe_folder(tmp_path / "new" / "data") == expected
     assert [one.name for one in (tmp_path / "new").iterdir()] == ["data"]
+
+
+def test_backup_outlasts_lost_answers_of_the_engine(
+    site: VolumeSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(snapshots, "can_create_mount_view", lambda: False)
+    site.volume("data")
+    (site.folder("data") / "notes").write_text("precious")
+    lost = build_unreachable_error("starting the helper: timed out")
+
+    with patch.object(
+        terminals,
+        "start_volume_endpoint",
+        wraps=terminals.start_volume_endpoint,
+        side_effect=[lost, lost, DEFAULT],
+    ):
+        number = saved(site, "data")
+
+    assert restore_volume(site, number, As="other") == ("done", "")
+    assert (site.folder("other") / "notes").read_text() == "precious"
 
 
 def test_deleted_volume_can_be_restored_and_its_mirror_is_removed(
