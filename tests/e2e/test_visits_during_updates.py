@@ -143,7 +143,8 @@ def test_no_request_fails_on_this_site(site: Site, image: str) -> None:
 
 @take_turns(0, 2, others=pytest.mark.soak)
 def test_no_request_fails_on_another_site_or_on_both(sites: tuple[Site, Site], image: str) -> None:
-    asking, _ = sites
+    asking, providing = sites
+    providing.cli("machines", "allow", "images", image)
     with changed_under_load(asking, image) as web:
         with web.client() as http:
             assert len({http.post("/", content=b"row").json()["client"][1] for _ in range(20)}) < 10
