@@ -101,6 +101,7 @@ def test_backup_outlasts_lost_answers_of_the_engine(
     site: VolumeSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshots, "can_create_mount_view", lambda: False)
+    monkeypatch.setattr(snapshots, "BUSY_RETRY_S", 0)
     site.volume("data")
     (site.folder("data") / "notes").write_text("precious")
     lost = build_unreachable_error("starting the helper: timed out")

@@ -12,12 +12,11 @@ from typing import Final
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.full_disk import measure_free_bytes
-from deployments.access.worker_interfaces import ExecCommand, OpenFailedError, Terminal
+from deployments.access.worker_interfaces import ExecCommand
 from node.machine.rules.quantities import format_byte_size
 from node.models import Volume
 from node.workers.locks import hold_file_lock_if_free, try_lock_file
 from node.workers.stopping import sleep_unless_stopping
-from workers.executors.base import Cause
 from workers.storage.backup.access import get_backup_work_path
 from workers.storage.backup.volumes import owners
 from workers.storage.browse.unpacker import SpaceLimit
@@ -32,9 +31,6 @@ from workers.streams.terminals import AllocationTerminals
 # Mirrors are deleted while less than this part of the disk is free.
 FREE_PART: Final = 0.25
 LOCK_RETRY_S: Final = 0.2
-OPEN_TRIES: Final = 3
-# The machine is there, but it or its engine is too busy to answer in time.
-BUSY_CODES: Final = ("no_answer", Cause.ENGINE_UNREACHABLE)
 
 
 class Mirror:
@@ -51,7 +47,7 @@ class Mirror:
         limits = {"room": compute_backup_space(), "counted": measure_folder_bytes(files)}
         self._source, self._target = stack.enter_context(
             ends.open_endpoints(
-                (volume.node.name, partial(_open_volume_patiently, volume, send)),
+                (volume.node.name, partial(AllocationTerminals().open_volume, volume.pk, send)),
                 (
                     "the host node",
                     partial(start_transfer_program, {"root": files}, receive, limits, as_root=False),
@@ -76,17 +72,6 @@ class Mirror:
     def is_steady(self) -> bool:
         """Say whether nothing in the volume has changed since the last update began."""
         return not self._unsteady and verify_pass(self._source, self._target)[0]
-
-
-def _open_volume_patiently(volume: Volume, command: ExecCommand) -> Terminal:
-    """Open the files of a volume. One late answer must not cost it the backup of a whole day."""
-    for _ in range(OPEN_TRIES - 1):
-        try:
-            return AllocationTerminals().open_volume(volume.pk, command)
-        except OpenFailedError as error:
-            if error.code not in BUSY_CODES:
-                raise
-    return AllocationTerminals().open_volume(volume.pk, command)
 
 
 def compute_backup_space() -> SpaceLimit:

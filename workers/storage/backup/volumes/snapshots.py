@@ -32,8 +32,8 @@ from node.backup.services import build_volume_snapshot_tags, record_snapshot
 from node.models import Volume
 from node.selectors import local_node
 from node.volume.services import rename_pending_volume_folders
-from node.workers.stopping import raise_if_stopping
-from workers.executors.base import ExecutorError
+from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
+from workers.executors.base import Cause, ExecutorError
 from workers.storage.backup.access import open_site_repository
 from workers.storage.backup.volumes import owners
 from workers.storage.backup.volumes.dumps import find_running_writers, make_dumps
@@ -48,6 +48,10 @@ from workers.streams.terminals import AllocationTerminals
 logger = logging.getLogger(__name__)
 BACKUP_ERRORS: Final = (FileOperationError, Refusal, OpenFailedError, OSError, RedisError, ExecutorError)
 TRIES: Final = 3
+# The machine is there, but it or its engine has not answered in time.
+BUSY_CODES: Final = ("no_answer", Cause.ENGINE_UNREACHABLE)
+BUSY_PATIENCE_S: Final = 120.0
+BUSY_RETRY_S: Final = 2.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,7 +128,7 @@ def _save_group(
         open_site_repository()
         missing_dumps = instead_of or make_dumps(group)
         pauses = any(writer.wishes.pause for volume in group for writer in list_volume_writers(volume))
-        folders = _update_mirrors(
+        folders = _update_mirrors_patiently(
             group if pauses else [volume for volume in group if not _can_read_directly(volume)]
         )
     except Exception as error:  # whatever one machine answers, the other volumes get their backups
@@ -141,6 +145,21 @@ def _save_group(
 
 def _can_read_directly(volume: Volume) -> bool:
     return volume.node_id == local_node().pk and owners.is_root() and can_create_mount_view()
+
+
+def _update_mirrors_patiently(group: Sequence[Volume]) -> dict[int, Path]:
+    """Update mirrors, and try again for a while if a machine is busy. One late answer must not cost a day's backup."""
+    deadline = None
+    while True:
+        try:
+            return _update_mirrors(group)
+        except OpenFailedError as error:
+            # After a late answer other errors are repeated too, because the earlier try may still hold a pause.
+            if deadline is None and error.code in BUSY_CODES:
+                deadline = time.monotonic() + BUSY_PATIENCE_S
+            if deadline is None or time.monotonic() >= deadline:
+                raise
+        sleep_unless_stopping(BUSY_RETRY_S)
 
 
 def _update_mirrors(group: Sequence[Volume]) -> dict[int, Path]:
