@@ -52,6 +52,7 @@ class Told:
     """What was acknowledged to people, and what the test did to each deployment."""
 
     deployments: list[str] = field(default_factory=list)
+    cancelling: set[str] = field(default_factory=set)  # also if a crash came before the answer
     cancelled: set[str] = field(default_factory=set)
     deleting: set[str] = field(default_factory=set)
     deleted: set[str] = field(default_factory=set)
@@ -201,6 +202,7 @@ class Site:
     def cancel(self, key: str) -> None:
         """A person shuts a deployment down."""
         self.tell(key, "cancel")
+        self.told.cancelling.add(key)
         request_deployment_stop(Deployment.objects.get(pk=key), StopRequested("alice"))
         self.told.cancelled.add(key)
 
@@ -214,6 +216,7 @@ class Site:
         self.tell(row.deployment_id, "hand")
         if verb != "stop" and Deployment.objects.get(pk=row.deployment_id).status in states.TERMINAL:
             # That starts the whole deployment again.
+            self.told.cancelling.discard(row.deployment_id)
             self.told.cancelled.discard(row.deployment_id)
             self.told.stopped -= {key for key in self.told.stopped if key.startswith(row.deployment_id)}
             pairs = self.told.replaces.items()
@@ -418,7 +421,7 @@ class Site:
         """A version is stopped only for a successor that is prepared, and that starts only after its end."""
         running = {one.deployment_id for one in self.engine.machine.alive()}
         query = "SELECT id FROM deployments_deployment WHERE desired = 'stop' AND failure = ''"
-        stopped = {key for (key,) in self.memory.rows(query)} - self.told.cancelled
+        stopped = {key for (key,) in self.memory.rows(query)} - self.told.cancelling
         for new, old in self.told.replaces.items():
             assert not {new, old} <= running, f"{new} runs beside {old}"
             if old in stopped and new not in self.told.deleting:
