@@ -19,10 +19,11 @@ from pydantic import BaseModel, ValidationError
 
 from capabilities.rules.refusal import Refusal
 from deployments.operations.array.rules.grid import ParameterGrid
+from deployments.spec.formats.selection.arguments import iter_argument_paths
 from deployments.spec.formats.selection.credentials import CONTENT_READ_BYTES, CREDENTIAL_CONTENT
 from deployments.spec.formats.selection.gitignore import GitIgnoreFile, GitPatterns, GitScope
 from deployments.spec.formats.selection.model import FolderEntry, Purpose, Reason, SelectionRequest
-from deployments.spec.formats.selection.select import iter_argument_paths, select_files
+from deployments.spec.formats.selection.select import select_files
 from deployments.spec.python.chosen_folder import TOP, ChosenFolder, ProjectCommand
 from deployments.spec.python.dependencies import PERSONAL_FOLDERS, READ_MAX_BYTES, UNSUPPORTED_FILES
 

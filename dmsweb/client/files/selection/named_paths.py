@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from deployments.spec.formats.selection.select import iter_argument_paths
+from deployments.spec.formats.selection.arguments import iter_argument_paths
 from dmsweb.client.errors import InvalidArgument
 
 
