@@ -56,6 +56,13 @@ def build_after_field(after: Awaited | Iterable[Awaited] | None) -> dict[str, ob
     return {"After": entries} if entries else {}
 
 
+def parse_python_version(version: object) -> str:
+    """Return the text of a version. A number is refused, because 3.10 would be 3.1."""
+    if not isinstance(version, str | None):
+        raise InvalidArgument(f'python is {version!r}; write a text, such as "3.10"')
+    return version or ""
+
+
 def parse_text(name: str, value: object) -> str:
     """Return a text, a path or a number as text, and an empty text for None."""
     if value is None:

@@ -46,6 +46,8 @@ class RunOptions(TypedDict, total=False):
     with_packages: str | Iterable[str]
     extras: str | Iterable[str]
     groups: str | Iterable[str]
+    python: str
+    base_image: str
     upload: StrPath | None
     include: StrPath | Iterable[StrPath]
     results: StrPath | Iterable[StrPath]
@@ -161,6 +163,8 @@ class Client:
         with_packages: str | Iterable[str] = (),
         extras: str | Iterable[str] = (),
         groups: str | Iterable[str] = (),
+        python: str = "",
+        base_image: str = "",
         upload: StrPath | None = None,
         include: StrPath | Iterable[StrPath] = (),
         results: StrPath | Iterable[StrPath] = (),
@@ -198,6 +202,7 @@ class Client:
 
         A script, such as "train.py", stands in place of the image, and `command` has its arguments. It runs in a copy
         of its project, with the project's packages. So does any other program with `project=True`.
+        `python` chooses its version, such as "3.11", and `base_image` an image of your own.
 
         If the last job of this script, or of this `name`, has failed or was stopped, it continues with today's code and
         its results. `resume=False` starts over. If that job has not ended, Refusal `job_running` is raised.
@@ -221,6 +226,8 @@ class Client:
             list_texts("extras", extras),
             list_texts("groups", groups),
             list_texts("with_packages", with_packages),
+            arguments.parse_python_version(python),
+            arguments.parse_text("base_image", base_image),
         )
         script = ScriptRun.find([] if image is None else [first_word, *words], script_options, folder)
         inputs = TaskInputs.collect(

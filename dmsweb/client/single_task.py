@@ -42,6 +42,7 @@ class SingleTask:
     # Whether it may write more than `disk`, as long as its machine has free space.
     uses_free_disk: bool = False
     entrypoint: Sequence[str] = ()
+    image_entrypoint: bool = True
     gpus: str = "0"
     environment: Sequence[str] = ()
     ports: Sequence[str] = ()
@@ -77,6 +78,8 @@ class SingleTask:
             execution[PYTHON] = self.python.document()
         if self.entrypoint:
             execution["entrypoint"] = list(self.entrypoint)
+        if not self.image_entrypoint:
+            execution["image_entrypoint"] = False
         if self.command:
             execution["cmd"] = list(self.command)
         if self.stdin:

@@ -12,7 +12,7 @@ from typing import Any, Final, Protocol
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.spec.python.images import VERSION_FILE, choose_python_image
+from deployments.spec.python.images import VERSION_FILE, choose_python_image, choose_requested_image
 from deployments.spec.python.poetry import format_specifier
 from deployments.spec.python.requirements import read_requirement_files
 from deployments.spec.python.script_block import find_script_block
@@ -87,12 +87,14 @@ class Project:
         inside = (name for name in (VERSION_FILE, *names) if not name.startswith("/"))
         return [Path(os.path.normpath(self.folder / name)) for name in inside]
 
-    def choose_image(self) -> str:
-        """Return the image with the Python that the project asks for. Raises Refusal."""
+    def choose_image(self, request: str = "") -> str:
+        """Return the image with the Python that the person, or else the project, asks for. Raises Refusal."""
         folders = self.tree.list_candidate_folders(self.folder)
         texts = (self.tree.read_text(folder, VERSION_FILE) for folder in folders)
         version_file, dependencies = next(filter(None, texts), ""), self.dependencies
         requires_python = dependencies.requires_python if dependencies else ""
+        if request:
+            return choose_requested_image(request, requires_python)
         try:
             return choose_python_image(version_file, requires_python)
         except Refusal:
@@ -101,8 +103,18 @@ class Project:
             raise
 
 
-def find_project(tree: FileTree, start: Path, script: Path | None, *, within: Path | None = None) -> Project:
-    """Return the project at or above the folder `start`, but not above `within`. Raises Refusal."""
+def find_project(
+    tree: FileTree,
+    start: Path,
+    script: Path | None,
+    *,
+    within: Path | None = None,
+    has_packages: bool = False,
+) -> Project:
+    """Return the project at or above the folder `start`, but not above `within`. Raises Refusal.
+
+    With `has_packages`, the person provides them otherwise, so a file that uv cannot read is no obstacle.
+    """
     folders = [
         folder for folder in tree.list_candidate_folders(start) if not within or folder.is_relative_to(within)
     ]
@@ -116,7 +128,7 @@ def find_project(tree: FileTree, start: Path, script: Path | None, *, within: Pa
         name = script.relative_to(project.folder).as_posix()
         if block := find_script_dependencies(name, tree.read_text(project.folder, name)):
             return replace(project, dependencies=block, workspace_member="")
-    is_bare = project.dependencies is None and not project.is_personal
+    is_bare = project.dependencies is None and not (project.is_personal or has_packages)
     if is_bare and (file := find_unsupported_file(partial(tree.read_text, project.folder))):
         raise build_unsupported_file_refusal(str(project.folder / file))
     return project
@@ -197,7 +209,7 @@ def build_unsupported_file_refusal(path: str) -> Refusal:
     return Refusal(
         "unsupported_dependencies",
         f"the project names its packages only in {path}, which uv cannot install",
-        hint=f"list them in {REQUIREMENTS}, or use an image that has them: {DMS} run --upload . IMAGE python train.py",
+        hint=f"list them in {REQUIREMENTS}, or use an image that has them: {DMS} run --image IMAGE train.py",
     )
 
 

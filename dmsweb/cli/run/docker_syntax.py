@@ -24,7 +24,7 @@ class RunCommand(PassthroughCommand):
 
     def begins_command(self, so_far: SplitArguments, rest: Sequence[str]) -> bool:
         """Say whether a script stands in place of the image. The options after it are its own."""
-        has_upload = "--upload" in so_far.values
+        has_upload = "--upload" in so_far.values and "--image" not in so_far.values
         return not so_far.names and (
             "--project" in so_far.options or is_script_form(rest, has_upload=has_upload)
         )

@@ -55,7 +55,7 @@ STANDALONE_OPTIONS = frozenset(
     | {"stop_timeout", "fresh_results", "no_resume", "move_after", "on"}
 )
 CONTAINER_OPTIONS = frozenset({"workdir", "user", "shm_size", "datasets", "sleep_after", "stop_timeout"})
-SCRIPT_OPTIONS = frozenset({"project", "additions", "extras", "groups"})
+SCRIPT_OPTIONS = frozenset({"project", "additions", "extras", "groups", "python", "script_image"})
 SERVICE_OPTIONS = frozenset({"deployment", "files", "no_deps"})
 
 

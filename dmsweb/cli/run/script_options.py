@@ -38,6 +38,19 @@ def script_options(command: Callable[..., None]) -> Callable[..., None]:
         metavar="NAME",
         help="Install this dependency group. May be repeated.",
     )
+    @click.option(
+        "--python",
+        default="",
+        metavar="VERSION",
+        help="Run the script with this Python, such as 3.11; default: the project's.",
+    )
+    @click.option(
+        "--image",
+        "script_image",
+        default="",
+        metavar="IMAGE",
+        help="Run the script in this image, which needs python3. The project's packages are added to its own.",
+    )
     @wraps(command)
     def collect(
         *arguments: object,
@@ -45,8 +58,11 @@ def script_options(command: Callable[..., None]) -> Callable[..., None]:
         additions: tuple[str, ...],
         extras: tuple[str, ...],
         groups: tuple[str, ...],
+        python: str,
+        script_image: str,
         **others: Any,
     ) -> None:
-        command(*arguments, script_options=ScriptOptions(project, extras, groups, additions), **others)
+        options = ScriptOptions(project, extras, groups, additions, python, script_image)
+        command(*arguments, script_options=options, **others)
 
     return collect

@@ -33,6 +33,8 @@ class ScriptOptions:
     extras: Sequence[str] = ()
     groups: Sequence[str] = ()
     additions: Sequence[str] = ()
+    python: str = ""
+    image: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +52,15 @@ class ScriptRun:
         cls, words: Sequence[str], options: ScriptOptions, upload: Path | str | None
     ) -> ScriptRun | None:
         """Return the run for the words of `run`; None if they begin with an image. Raises InvalidArgument."""
-        if not (options.project or is_script_form(words, has_upload=upload is not None)):
+        if options.python and options.image:
+            raise InvalidArgument("--python excludes --image: an image has its own Python")
+        if not (
+            options.project or is_script_form(words, has_upload=upload is not None and not options.image)
+        ):
+            if options.python or options.image:
+                raise InvalidArgument(
+                    "--python and --image need a script, or --project with any other command"
+                )
             if options.extras or options.groups or options.additions:
                 raise InvalidArgument(
                     "--extra, --group and --with need a script: an image has its own packages"
@@ -64,9 +74,8 @@ class ScriptRun:
         upload = upload and upload.resolve()
         if upload and not origin.is_relative_to(upload):
             raise InvalidArgument(f"--upload {upload} does not contain {command.file or origin}")
-        project = find_project(
-            LocalTree(), origin, None if command.file_index is None else command.file, within=upload
-        )
+        script = None if command.file_index is None else command.file
+        project = find_project(LocalTree(), origin, script, within=upload, has_packages=bool(options.image))
         if project.is_personal and command.file_index is None and not upload:
             raise InvalidArgument(f"{origin} is no project; change into the project's folder")
         if (options.extras or options.groups) and not (
@@ -84,7 +93,9 @@ class ScriptRun:
     def complete_task(self, task: SingleTask) -> SingleTask:
         """Return the task that runs the script with the options of `task`. Raises InvalidArgument or Refusal."""
         if task.entrypoint or task.sleep_after:
-            raise InvalidArgument("a script excludes --entrypoint and --sleep-after; they need an image")
+            raise InvalidArgument(
+                "a script excludes --entrypoint and --sleep-after; they need the form run --upload . IMAGE COMMAND"
+            )
         dependencies = self.project.dependencies
         python = PythonEnvironment(
             project=self._map_to_container(self.project.folder),
@@ -96,7 +107,8 @@ class ScriptRun:
         )
         return replace(
             task,
-            image=self.project.choose_image(),
+            image=self.options.image or self.project.choose_image(self.options.python),
+            image_entrypoint=not self.options.image,
             command=self._translate_words(is_moved=bool(task.workdir)),
             python=python,
             has_upload=True,

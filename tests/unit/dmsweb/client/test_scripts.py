@@ -9,7 +9,7 @@ import pytest
 
 from deployments.spec.ensemble.parse import parse_ensemble
 from dmsweb.cli.main import run
-from dmsweb.client import Client, single_task, task_preparation
+from dmsweb.client import Client, InvalidArgument, single_task, task_preparation
 from dmsweb.client.script.script_run import ScriptOptions, ScriptRun
 from dmsweb.client.transport import Transport
 from tests.support.folders import list_sent_files, write_files
@@ -111,6 +111,9 @@ def test_other_first_word_is_an_image(site, top, words):
         ("./data", {"data/a": ""}, "is a folder"),
         ("--project", {}, "--project needs a command"),
         ("--with rich alpine", {}, "need a script"),
+        ("--python 3.11 alpine", {}, "need a script"),
+        ("--image lab:1 ls", {}, "or --project"),
+        ("--python 3.11 --image lab:1 train.py", {}, "--python excludes --image"),
         ("--extra plots train.py", {"requirements.txt": ""}, "need a pyproject.toml"),
         ("--sleep-after 1h train.py", {}, "a script excludes"),
         ("--executor process --with rich true", {}, "works only with a script"),
@@ -130,7 +133,39 @@ def test_script_that_cannot_run_is_refused_before_anything_is_sent(site, top, ca
 def test_project_that_uv_cannot_install_is_told_to_use_an_image(site, top, capsys, name):
     write_files(top, [name])
     site.submit("train.py", code=125)
-    assert "run --upload . IMAGE" in capsys.readouterr().err
+    assert "run --image IMAGE" in capsys.readouterr().err
+    assert site.submit("--image", "lab:1", "train.py").image == "lab:1"
+
+
+@pytest.mark.parametrize("words", ["train.py", "--upload . python train.py"])
+def test_script_runs_in_a_chosen_image_without_its_entrypoint(site, top, words):
+    write_files(top, {"requirements.txt": "six", ".python-version": "2.7"})
+
+    workload = site.submit("--image", "lab:1", *words.split())
+
+    assert (workload.image, workload.image_entrypoint) == ("lab:1", False)
+    assert (workload.cmd, workload.python.dependencies) == (("python", "train.py"), "requirements.txt")
+    Client(URL, "t").run("train.py", base_image="lab:1")
+    assert site.workload == workload
+
+
+def test_chosen_python_beats_the_version_file_but_not_the_range(site, top, capsys):
+    write_files(top, {"pyproject.toml": f'{PACKAGES}requires-python = ">=3.10"', ".python-version": "3.13"})
+
+    assert site.submit("--python", "3.11", "train.py").image == "python:3.11"
+    assert site.submit("--python", "python3.11.7", "train.py").image == "python:3.11.7"
+    Client(URL, "t").run("train.py", python="3.10")
+    assert site.workload.image == "python:3.10"
+
+    for version, cause in {
+        "3.9": "requires Python >=3.10",
+        "3.7": "from 3.8 on",
+        "new": "no version",
+    }.items():
+        site.submit("--python", version, "train.py", code=125)
+        assert cause in capsys.readouterr().err
+    with pytest.raises(InvalidArgument, match="write a text"):
+        Client(URL, "t").run("train.py", python=3.10)
 
 
 def test_project_is_the_nearest_folder_with_dependencies(site, top, monkeypatch):
