@@ -140,8 +140,11 @@ class SingleTask:
         if not self.has_upload or self.sleep_after or not get_abilities(self.executor).receives_files:
             return False
         kept = [posixpath.join(self._resolve_workdir() or FOLDER, path) for path in self.results]
-        kept += (text.split(":")[1] for text in self.volumes if ":" in text)
-        return FOLDER not in map(posixpath.normpath, kept)
+        return FOLDER not in map(posixpath.normpath, [*kept, *self.list_mounts()])
+
+    def list_mounts(self) -> list[str]:
+        """Return the paths of its volumes and datasets."""
+        return [text.split(":")[1] for text in (*self.volumes, *self.datasets) if ":" in text]
 
     def build_upload_options(self, include: Sequence[str]) -> UploadOptions:
         """Return the options for the upload of its folder. Ignored paths that the command names travel, too."""

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.client import answers
@@ -43,6 +43,11 @@ class DeploymentOptions:
     max_runtime_s: float | None = None
     team: str | None = None
     replace: bool = False
+
+    def list_mounts(self) -> list[str]:
+        """Return the paths at which the work gets the results of its dependencies."""
+        entries = cast("list[dict[str, str]]", self.after.get("After", []))
+        return [entry["Results"] for entry in entries if entry.get("Results")]
 
     def build_request(self) -> dict[str, object]:
         """Return the fields that are set."""

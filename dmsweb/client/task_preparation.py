@@ -109,6 +109,11 @@ def prepare_task(
         require_valid_ensemble(render_ensemble(task))
     has_results = bool(task.results or task.has_upload) and not task.sleep_after
     selection = task.build_upload_options(inputs.include)
+    if script:
+        words = _expand_grid_words(selection.command, array_fields or {})
+        script.require_paths_in_job(task, words, options.list_mounts())
+        if line := script.describe_other_start():
+            session.output.log(line)
     if rerun and array_fields is not None:
         words = _expand_grid_words(selection.command, array_fields)
         if not script and words != list(selection.command):
@@ -144,6 +149,8 @@ def prepare_task(
         )
     if script and isinstance(upload, SelectedUpload):
         task = replace(task, metadata={**task.metadata, **script.describe_commit(upload)})
+    if script:  # after its identity, which the spelling of a folder must not change
+        task = script.add_local_path(task)
     if not (disk or task.sleep_after):  # a service keeps its files, so it keeps a fixed limit
         task = replace(task, uses_free_disk=True)
     submitter.check_ensemble(render_ensemble(task), options)

@@ -411,7 +411,18 @@ print([name for name in ("alpha", "beta") if os.path.exists(importlib.util.find_
 
 
 def test_user_without_an_account_gets_an_environment(machine: Machine) -> None:
-    assert machine.run({"requirements.txt": "alpha"}, SHOW_ALPHA, user="1234")[1] == "1.0"
+    options = {"user": "1234", "environment": ["DMS_LOCAL_PATH=/home/ada/lab"]}
+    assert machine.run({"requirements.txt": "alpha"}, SHOW_ALPHA, **options)[1] == "1.0"
+
+
+def test_local_path_of_the_project_is_a_link_where_it_is_free(machine: Machine) -> None:
+    paths = ["/home/ada/my lab", "/root", "/work/lab", "/.dms/cache/lab"]
+    code = f"import os; print(*filter(os.path.islink, {paths}), os.listdir({paths[0]!r}))"
+    environment = [f"DMS_LOCAL_PATH={':'.join(paths).replace(' ', '%20')}"]
+
+    output = machine.run({"requirements.txt": ""}, code, environment=environment)[1]
+
+    assert output.splitlines()[-1] == "/home/ada/my lab ['requirements.txt']"
 
 
 @pytest.mark.any_engine

@@ -153,6 +153,13 @@ class TreeWalker:
     def _read_link(self, path: bytes) -> bytes:
         return os.readlink(self._top + b"/" + path)  # noqa: PTH115 - a Path would lose "./"
 
+    def _find_inner_target(self, path: bytes, to: bytes) -> bytes:
+        """Return a relative target for a link that ends in the folder, however it is spelled; else nothing."""
+        top = Path(os.path.realpath(os.fsdecode(self._top)))
+        link = top / os.fsdecode(path)
+        target = Path(os.path.realpath(link.parent / os.fsdecode(to)))
+        return os.fsencode(os.path.relpath(target, link.parent)) if target.is_relative_to(top) else b""
+
     def _list_outward_links(
         self, folder: bytes, content: list[ListedFile]
     ) -> tuple[tuple[bytes, bytes], ...]:
@@ -183,6 +190,8 @@ class TreeWalker:
                 yield Found(path, file)
             elif stat.S_ISLNK(file.mode):
                 to = self._read_link(path)
+                if not self._for_image and describe_link_escape(to, path.count(b"/")):
+                    to = self._find_inner_target(path, to) or to
                 if not (reason := describe_link_escape(to, path.count(b"/"))):
                     yield Found(path, file, to)
                 elif not (self._for_image and is_target(to)):

@@ -27,6 +27,11 @@ class ScriptCommand:
     file: Path | None = None
     file_index: int | None = None
 
+    @property
+    def arguments(self) -> Sequence[str]:
+        """The words after the script, or after the program."""
+        return self.words[(self.file_index or 0) + 1 :]
+
 
 def is_script_form(words: Sequence[str], *, has_upload: bool) -> bool:
     """Say whether the words are meant as a script, even if that is missing. With an upload, `python` is an image."""

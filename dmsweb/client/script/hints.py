@@ -30,7 +30,7 @@ PACKAGES: Final = {
 OWN_OPTIONS: Final = ("--gpu", "--results", "--secret", "--on", "--detach", "--with")
 
 
-def explain_missing_module(output: str, project: Project) -> str:
+def explain_missing_module(output: str, project: Project, uploaded: Path) -> str:
     """Return what to write where, if a job's last output names a missing module; else an empty text."""
     missing = _MISSING_MODULE.findall(output)
     if not missing:
@@ -42,9 +42,9 @@ def explain_missing_module(output: str, project: Project) -> str:
         )
     for folder in project.tree.list_candidate_folders(project.folder)[1:]:
         if _has_module(folder, module):
-            return (
-                f"{module} lies above the project {project.folder}; add --upload {shlex.quote(str(folder))}"
-            )
+            if folder.is_relative_to(uploaded):
+                return ""
+            return f"{module} lies above the project {uploaded}; add --upload {shlex.quote(str(folder))}"
     if _has_module(project.folder, module):
         return ""
     package = PACKAGES.get(module, module)

@@ -2,18 +2,24 @@
 
 import os
 import posixpath
+import re
+import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from capabilities.rules.refusal import Refusal
 from deployments.monitoring.code import COMMIT, UNCOMMITTED
 from deployments.spec.ensemble.job_defaults import derive_job_name
 from deployments.spec.ensemble.workload.python import PythonEnvironment
+from deployments.spec.formats.selection.arguments import is_provided_in_job
 from deployments.spec.python.dependencies import Project, find_project
+from deployments.spec.python.local_path import LOCAL_PATH_VARIABLE, encode_local_paths
 from dmsweb.client.errors import InvalidArgument
 from dmsweb.client.files.results.mapping import ResultMapping
 from dmsweb.client.files.selection.git import read_commit
 from dmsweb.client.files.selection.upload import SelectedUpload, UploadOptions
+from dmsweb.client.script.argument_paths import NamedPath, PathTranslator, iter_named_paths
 from dmsweb.client.script.command import (
     ScriptCommand,
     is_script_form,
@@ -21,7 +27,7 @@ from dmsweb.client.script.command import (
     parse_script_command,
 )
 from dmsweb.client.script.hints import explain_misplaced_option, explain_missing_module
-from dmsweb.client.script.project import LocalTree
+from dmsweb.client.script.project import LocalTree, is_personal_folder
 from dmsweb.client.single_task import FOLDER, SingleTask
 
 
@@ -86,7 +92,7 @@ class ScriptRun:
             )
         if upload and not project.folder.is_relative_to(upload):
             project = replace(project, folder=upload)
-        folder = upload or project.find_enclosing_folder()
+        folder = upload or _find_travelling_folder(project, command.arguments)
         start = Path.cwd() if Path.cwd().is_relative_to(folder) else project.folder
         return cls(command, options, project, folder, start)
 
@@ -109,12 +115,43 @@ class ScriptRun:
             task,
             image=self.options.image or self.project.choose_image(self.options.python),
             image_entrypoint=not self.options.image,
-            command=self._translate_words(is_moved=bool(task.workdir)),
+            command=self._translate_words(task),
             python=python,
             has_upload=True,
             workdir=task.workdir or self._map_to_container(self.start),
             name=task.name or self._derive_name(),
         )
+
+    def require_paths_in_job(self, task: SingleTask, words: Sequence[str], mounts: Sequence[str]) -> None:
+        """Raise Refusal if the words of a completed task name a path that it lacks, although it also gets `mounts`."""
+        places = [*mounts, *task.list_mounts(), *task.results]
+        is_moved = task.workdir != self._map_to_container(self.start)
+        workdir = posixpath.join(FOLDER, task.workdir)
+        for named in iter_named_paths(words, self.folder):
+            is_absolute = named.text.startswith("/")
+            may_be_in_image = self.options.image and is_absolute and not os.path.lexists(named.place)
+            if not (
+                named.place.is_relative_to(self.folder)
+                or is_provided_in_job(named.text, workdir, places)
+                or may_be_in_image
+                or (is_moved and not is_absolute)
+            ):
+                raise self._build_outside_refusal(named, workdir)
+
+    def describe_other_start(self) -> str:
+        """Return a line if the command cannot start in the working directory; else an empty text."""
+        if self.start == Path.cwd():
+            return ""
+        return f"the command starts in {self.start}, because {Path.cwd()} is no part of the project"
+
+    def add_local_path(self, task: SingleTask) -> SingleTask:
+        """Return the task that also finds its project under the paths that this computer has for it."""
+        paths = [str(self.folder)]
+        # The shell may have come here through a link, and settings files then have its spelling.
+        logical = Path(os.environ.get("PWD", "/"))
+        paths += (str(above) for above in (logical, *logical.parents) if above.resolve() == self.folder)
+        variable = f"{LOCAL_PATH_VARIABLE}={encode_local_paths(dict.fromkeys(paths))}"
+        return replace(task, environment=[*task.environment, variable])
 
     def complete_upload_options(self, options: UploadOptions) -> UploadOptions:
         """Return the options with the files that always travel."""
@@ -138,18 +175,40 @@ class ScriptRun:
     def map_result(self, text: str) -> ResultMapping:
         """Return the place of a result. Unless it is named, that is where the script would write it here."""
         mapping = ResultMapping.parse(text)
+        path = PathTranslator(self.folder, reads_relative_paths=False).translate_path(mapping.path)
+        if path != mapping.path:
+            return ResultMapping(path, mapping.here if mapping.chosen else Path(mapping.path).expanduser())
         is_elsewhere = self.start != Path.cwd() and not mapping.chosen
         return replace(mapping, here=self.start / mapping.here) if is_elsewhere else mapping
 
     def explain_failure(self, output: str) -> list[str]:
         """Return hints for a job that has failed with this output."""
-        arguments = self.command.words[(self.command.file_index or 0) + 1 :]
-        hints = (explain_missing_module(output, self.project), explain_misplaced_option(arguments))
+        hints = (
+            explain_missing_module(output, self.project, self.folder),
+            explain_misplaced_option(self.command.arguments),
+        )
         return [hint for hint in hints if hint]
 
     @property
     def _is_script_alone(self) -> bool:
         return self.project.is_personal and self.folder == self.project.folder
+
+    def _build_outside_refusal(self, named: NamedPath, workdir: str) -> Refusal:
+        in_job = posixpath.normpath(posixpath.join(workdir, re.sub("^~/", "/root/", named.text)))
+        ways = [
+            "use a path in the project",
+            f"for output, add --results {shlex.quote(f'{in_job}:{named.place}')}",
+            f"for input, mount a volume with -v {shlex.quote(f'NAME:{in_job}')}",
+        ]
+        common = Path(os.path.commonpath([self.folder, named.place]))
+        if not is_personal_folder(common):
+            ways.append(f"or send all of the folder around both with --upload {shlex.quote(str(common))}")
+        subject = named.text if named.text == str(named.place) else f"{named.text} ({named.place})"
+        return Refusal(
+            "path_outside_project",
+            f"{subject} lies outside the project {self.folder}, so the job could neither read it nor bring it back",
+            hint="; ".join(ways),
+        )
 
     def _derive_name(self) -> str:
         words, index = self.command.words, self.command.file_index
@@ -158,22 +217,28 @@ class ScriptRun:
         return derive_job_name(" ".join(words))
 
     def _map_to_container(self, path: Path) -> str:
-        return posixpath.normpath(posixpath.join(FOLDER, path.relative_to(self.folder).as_posix()))
+        return PathTranslator(self.folder).map_to_container(path)
 
-    def _translate_words(self, *, is_moved: bool) -> list[str]:
+    def _translate_words(self, task: SingleTask) -> list[str]:
         """Return the command, with the paths that lead into the project as the container has them."""
-        words = [self._translate_argument(word) for word in self.command.words]
+        translator = PathTranslator(self.folder, task.list_mounts(), reads_relative_paths=not task.workdir)
+        words = list(map(translator.translate_word, self.command.words))
         file, index = self.command.file, self.command.file_index
         if file and index is not None:
-            path = self._map_to_container(file) if is_moved else os.path.relpath(file, self.start)
+            path = self._map_to_container(file) if task.workdir else os.path.relpath(file, self.start)
             # A program without a slash would be looked up in PATH.
             words[index] = f"./{path}" if path.startswith("-") or (index == 0 and "/" not in path) else path
         return words
 
-    def _translate_argument(self, word: str) -> str:
-        option, equals, value = word.partition("=") if word.startswith("-") else ("", "", word)
-        is_other_spelling = value.startswith("/") or ("/" in value and self.start != Path.cwd())
-        path = Path(os.path.abspath(value))  # noqa: PTH100 - a link inside the project travels as a link
-        if is_other_spelling and path.is_relative_to(self.folder) and not self._is_script_alone:
-            return option + equals + self._map_to_container(path) + ("/" if value.endswith("/") else "")
-        return word
+
+def _find_travelling_folder(project: Project, arguments: Sequence[str]) -> Path:
+    """Return the project's folder, or the one above it that also has the working directory and the named paths.
+
+    Only a repository says that such a folder is still one project. Without one, it is at most the working directory.
+    """
+    folders = project.tree.list_candidate_folders(folder := project.find_enclosing_folder())
+    if not (folders and project.tree.is_repository(folders[-1])):
+        return Path.cwd() if Path.cwd() in folders else folder
+    places = [Path.cwd(), *(named.place for named in iter_named_paths(arguments))]
+    needed = [place for place in places if place.is_relative_to(folders[-1])]
+    return next(top for top in folders if all(place.is_relative_to(top) for place in needed))

@@ -1,8 +1,62 @@
-"""Finds the paths in the words of a command."""
+"""Finds the paths in the words of a command. It reads no files, so it also serves a folder in a browser."""
 
 import posixpath
-from collections.abc import Iterator, Sequence
+import re
+from collections.abc import Collection, Iterator, Sequence
 from itertools import pairwise
+from pathlib import PurePosixPath
+from typing import Final
+
+# A short option with its value, as in -o../out. Without such a beginning, the value may be further options.
+SHORT_OPTION: Final = r"^-[A-Za-z](?=/|~/|\.\.?/)"
+_PLAIN: Final = r"""[^,=:\[\]{}()"'\s]"""
+# An item of a list or a mapping. Brackets inside it are part of it, as in data/{a,b}.csv.
+_ITEM: Final = re.compile(
+    rf""""(?P<double>[^"]*)"|'(?P<single>[^']*)'|(?P<plain>{_PLAIN}(?:{_PLAIN}|[\[{{(][^\[\]{{}}()]*[\]}})])*)"""
+)
+_NO_PATH: Final = re.compile(r"[\0\n^|\\]|\.\*|\$(?!\{)")
+# Text such as /api/v1 or /gpu:0 looks like a path. It is one only if its first folder is known.
+USUAL_TOP_FOLDERS: Final = frozenset(
+    {
+        "content",
+        "data",
+        "datasets",
+        "home",
+        "in",
+        "input",
+        "kaggle",
+        "media",
+        "mnt",
+        "models",
+        "out",
+        "output",
+    }
+    | {"outputs", "results", "root", "runs", "scratch", "Users", "Volumes", "workspace"}
+)
+# Every container has its own, so an absolute path in them means the same as in a local run.
+CONTAINER_FOLDERS: Final = (
+    *("/dev", "/proc", "/sys", "/tmp", "/run/secrets", "/.dms"),  # noqa: S108
+    *("/bin", "/etc", "/lib", "/sbin", "/usr/bin", "/usr/lib", "/usr/local", "/usr/share"),
+)
+
+
+def iter_values(word: str) -> Iterator[str]:
+    """Yield the parts of an argument that may be paths: itself, the value of its option or key, and the items in that.
+
+    A sentence or a shell script has no items.
+    """
+    key, _, value = word.partition("=")
+    if re.match(SHORT_OPTION, word):
+        key, value = word[:2], word[2:]
+    yield from filter(None, (word, value))
+    text = value if value and not re.search(r"[\s\[{,]", key) else word
+    if "://" in text or (re.search(r"\s", text) and not text.startswith(("[", "{", "(", '"', "'"))):
+        return
+    for match in _ITEM.finditer(text):
+        item, following = match[match.lastgroup or 0], text[match.end() : match.end() + 1]
+        is_key = following == "=" or (following == ":" and "/" not in item)
+        if item and not is_key:
+            yield item
 
 
 def iter_argument_paths(command: Sequence[str], *, mount: str, workdir: str) -> Iterator[tuple[str, bool]]:
@@ -21,10 +75,29 @@ def iter_argument_paths(command: Sequence[str], *, mount: str, workdir: str) -> 
 
 
 def _iter_possible_paths(words: Sequence[str]) -> Iterator[str]:
-    """Yield the words, the values of options, and the files of `python -m`."""
+    """Yield the values in the words, and the files of `python -m`."""
     for word in words:
-        yield from (word, word.partition("=")[2])
+        yield from iter_values(word)
     for option, value in pairwise(words):
         if option == "-m":
             module = value.replace(".", "/")
             yield from (f"{module}.py", f"{module}/__main__.py")
+
+
+def is_spelled_as_path(value: str, top_folders: Collection[str] = USUAL_TOP_FOLDERS) -> bool:
+    """Say whether a value is a path even if no such file exists. `org/model`, a URL and a regex are not."""
+    steps = value.split("/")
+    if _NO_PATH.search(value) or "://" in value:
+        return False
+    if value.startswith("/"):
+        return steps[1] in top_folders
+    return ".." in steps or value.startswith(("./", "~/"))
+
+
+def is_provided_in_job(value: str, workdir: str, places: Collection[str]) -> bool:
+    """Say whether a path outside the project has a meaning in the job, whose mounts and results are at `places`."""
+    path = PurePosixPath(posixpath.normpath(posixpath.join(workdir, value)))
+    if value.startswith("/") and any(map(path.is_relative_to, CONTAINER_FOLDERS)):
+        return True
+    named = (PurePosixPath(workdir, place) for place in places)
+    return any(path.is_relative_to(place) or path in place.parents[:-1] for place in named)

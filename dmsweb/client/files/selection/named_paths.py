@@ -8,7 +8,13 @@ from contextlib import suppress
 from pathlib import Path
 
 from deployments.spec.formats.selection.arguments import iter_argument_paths
+from deployments.spec.formats.selection.credentials import (
+    is_credential_path,
+    is_site_home,
+    needs_content_check,
+)
 from dmsweb.client.errors import InvalidArgument
+from dmsweb.client.files.selection.local_folder import LocalFolder
 
 
 def resolve_included_path(text: str, folder: Path) -> Path | None:
@@ -53,8 +59,28 @@ def add_link_targets(folder: Path, paths: Collection[str]) -> set[str]:
     named |= {
         above.as_posix() for path in named for above in Path(path).parents if (top / above).is_symlink()
     }
-    targets = [Path(os.path.realpath(top / path)) for path in paths]
-    return named | {target.relative_to(top).as_posix() for target in targets if top in target.parents}
+    for path in paths:
+        target = find_link_target(top, path)
+        # Only who names a credential sends it.
+        if target and target != path and (_is_credential(top, path) or not _is_credential(top, target)):
+            named.add(target)
+    return named
+
+
+def find_link_target(top: Path, path: str) -> str:
+    """Return the path below the resolved folder `top` at which a path ends; empty if it ends elsewhere."""
+    target = Path(os.path.realpath(top / path))
+    return target.relative_to(top).as_posix() if top in target.parents else ""
+
+
+def _is_credential(top: Path, path: str) -> bool:
+    steps = [Path(path), *Path(path).parents[:-1]]
+    folder = LocalFolder(top, skips_unreadable=True)
+    return (
+        any(is_credential_path(step.as_posix()) for step in steps)
+        or any(is_site_home({entry.name for entry in folder.list_entries(f"{step}/")}) for step in steps)
+        or (needs_content_check(path) and (top / path).is_file() and folder.has_credential_content(path))
+    )
 
 
 def split_shell_words(command: Sequence[str]) -> list[str]:

@@ -12,6 +12,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.selection.model import Selection, SelectionRequest
 from deployments.spec.formats.selection.select import select_files
 from dmsweb.client.files.listing import Listings
+from dmsweb.client.files.selection.broken_links import report_broken_links
 from dmsweb.client.files.selection.download_history import load_results, open_download_history
 from dmsweb.client.files.selection.local_folder import LocalFolder
 from dmsweb.client.files.selection.named_paths import (
@@ -99,6 +100,7 @@ def select_upload(session: SiteSession, folder: Path, options: UploadOptions) ->
             f"the command names {format_file_name(path)}, which stays at home",
             f"{format_include_options(folder, [path])} sends it",
         )
+    report_broken_links(session.output, folder, selection, listings)
     _mark_sent_results(session, folder, selection)
     return SelectedUpload(folder, selection, options, listings)
 

@@ -11,6 +11,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.bundle import compute_chunk_digest, decode_chunk_frames
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
+from deployments.spec.formats.ignore import IgnoreRules
 from deployments.spec.formats.selection.model import SelectionRequest
 from deployments.spec.formats.selection.select import select_files
 from dmsweb.client.files import upload as uploading
@@ -114,6 +115,16 @@ def test_external_symlinks_and_special_files_are_skipped_and_reported(folder: Pa
         "'pipe' is no file, folder or link",
     ]
     assert found.bundle.entries == 1 + 301 + 1
+
+
+def test_link_that_ends_in_the_folder_travels_however_it_is_spelled(folder: Path) -> None:
+    (folder / "links").mkdir()
+    (folder / "links/absolute").symlink_to(folder / "large")
+    (folder / "links/around").symlink_to(f"../../{folder.name}")
+
+    links = {found.path: found.to for found in TreeWalker(folder, IgnoreRules()).walk() if found.to}
+
+    assert links == {b"links/absolute": b"../large", b"links/around": b".."}
 
 
 def test_changed_mtime_does_not_upload_content_again(tmp_path: Path, folder: Path) -> None:

@@ -172,22 +172,12 @@ def test_project_is_the_nearest_folder_with_dependencies(site, top, monkeypatch)
     write_files(top, {"pyproject.toml": PACKAGES, ".python-version": "3.11", "demo/requirements.txt": ""})
     write_files(top, ["demo/bin/go.py", "demo/a.yaml", "tools/go.py"])
 
-    workload = site.submit(
-        "demo/bin/go.py", "--config=demo/a.yaml", f"{top}/demo/out/", f"{top}/tools", "a/b"
-    )
-    assert workload.cmd == (
-        "python",
-        "bin/go.py",
-        "--config=/work/a.yaml",
-        "/work/out/",
-        f"{top}/tools",
-        "a/b",
-    )
+    monkeypatch.chdir(top / "demo")
+    workload = site.submit("bin/go.py")
     assert (workload.image, workload.working_directory) == ("python:3.11", "/work")
     assert site.files == {"requirements.txt", "bin/go.py", "a.yaml"}
-    mapping = ScriptRun.find(["demo/bin/go.py"], ScriptOptions(), None).map_result("out")
-    assert mapping.here == top / "demo/out"
 
+    monkeypatch.chdir(top)
     assert site.submit("--upload", ".", "demo/bin/go.py").python.project == "/work/demo"
 
     monkeypatch.chdir(top / "tools")
@@ -197,6 +187,120 @@ def test_project_is_the_nearest_folder_with_dependencies(site, top, monkeypatch)
         "/work/tools",
     )
     assert workload.python.dependencies == "pyproject.toml"
+
+
+@pytest.mark.parametrize(
+    ("start", "words", "workdir", "command"),
+    [
+        (".", "src/go.py data/in.txt", "/work", "src/go.py data/in.txt"),
+        ("data", "../src/go.py", "/work/data", "../src/go.py"),
+        ("src", "go.py in=../data/in.txt", "/work/src", "go.py in=../data/in.txt"),
+        ("src", "go.py {top}/new", "/work/src", "go.py /work/new"),
+    ],
+)
+def test_project_reaches_the_working_directory_and_the_arguments(
+    site, top, monkeypatch, start, words, workdir, command
+):
+    write_files(top, ["src/requirements.txt", "src/go.py", "data/in.txt"])
+    monkeypatch.chdir(start)
+
+    workload = site.submit(*words.format(top=top).split())
+
+    assert (workload.working_directory, workload.cmd[1:]) == (workdir, tuple(command.split()))
+    assert workload.python.project == "/work/src" and "data/in.txt" in site.files
+
+
+def test_project_without_a_repository_reaches_no_higher_than_the_working_directory(
+    site, top, monkeypatch, capsys
+):
+    code = write_files(top.parent / "code", ["one/go.py", "other/private.txt"])
+    monkeypatch.chdir(code / "one")
+    site.submit("go.py", "../other/private.txt", code=125)
+
+    monkeypatch.chdir(code / "other")
+    assert site.submit("../one/go.py", "../one/out").cmd == ("python", "go.py", "/work/out")
+    assert site.files == {"go.py"} and f"starts in {code / 'one'}" in capsys.readouterr().err
+    assert ScriptRun.find(["../one/go.py"], ScriptOptions(), None).map_result("out").here == code / "one/out"
+
+    monkeypatch.chdir(code)
+    assert site.submit("one/go.py").cmd == ("python", "one/go.py")
+
+
+def test_path_into_the_project_is_adapted_in_any_spelling(site, top, monkeypatch):
+    lab = write_files(top.parent / "My Work (old), v=2/lab", ["go.py", "data/a.csv"])
+    (top.parent / "shortcut").symlink_to(lab.parent)
+    (top.parent / "tables").symlink_to(lab / "data")
+    monkeypatch.chdir(lab)
+    spellings = [str(lab), f"{top.parent}/shortcut/lab", "~/shortcut/lab", "../lab", f"{lab}/../lab"]
+    forms = [
+        *("@", "@/out/", "--out=@/my out", "-o@/out", "+paths.out=@/${now:%H}", "--set=a=@/*.csv"),
+        *("in=[@/a,@/b]", "in=['@/a', '@/b']", '{"in": "@/a"}', "@/a:@/b", "cat @/a >@/b"),
+    ]
+    for spelling in spellings:
+        workload = site.submit("go.py", *(form.replace("@", spelling) for form in forms))
+        assert workload.cmd[2:] == tuple(form.replace("@", "/work") for form in forms)
+
+    workload = site.submit("go.py", "~/tables/a.csv", f"sqlite:///{lab}/runs.db")
+    assert workload.cmd[2:] == ("/work/data/a.csv", "sqlite:////work/runs.db")
+    mapping = ScriptRun.find(["go.py"], ScriptOptions(), None).map_result(f"{lab}/data/out")
+    assert (mapping.path, mapping.here) == ("/work/data/out", lab / "data/out")
+
+
+def test_items_of_a_list_name_paths_but_keys_and_sentences_do_not(site, top):
+    write_files(top, {".gitignore": "*", **{f"{name}/x": "" for name in "abcdefg"}})
+
+    site.submit("train.py", "in=[a/x, 'b/x']", f"+in={top}/c", "-i./d", "e=1", "then, f", "g/{y,z}")
+
+    assert site.files == {"train.py", "a/x", "b/x", "c/x", "d/x"}
+
+
+def test_text_that_is_no_path_outside_the_project_stays_as_it_is(site, top):
+    words = (
+        *("org/model", "https://example.org/../a?b=/data", f"s3:/{top}/a", "/api/v1", "/gpu:0", "/", "1..5"),
+        *("^/home/.*$", "s/../x/g", "Explain ../a and /home/ada", "~trainer", "seed=~", "a/../b", "./out"),
+        *("/dev/null", "/tmp/scratch", "/work/out", "/data/a", "/in/a", "/mnt/set", "/out", "../data/b"),
+    )
+    options = ("-v", "big:/data", "--after", "prepare:/in", "--dataset", "a:/mnt/set", "--results", "/out/a")
+
+    assert site.submit(*options, "train.py", *words).cmd[2:] == words
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        *("../runs", "--out=../runs/", "-o../runs", "+out=../runs/lr=1", "in=[a,../runs]", "a/../../runs"),
+        *("~/runs", "/data/out", "/home/ada/runs", "elsewhere/runs", "{top}/elsewhere/runs", "{{OUT}}"),
+    ],
+)
+def test_path_outside_the_project_is_refused_with_the_way_out(site, top, capsys, words):
+    (top / "elsewhere").symlink_to(top.parent)
+
+    site.submit("--grid", "OUT=a,../runs", "train.py", words.format(top=top), code=125)
+
+    error = capsys.readouterr().err
+    assert f"lies outside the project {top}" in error and "--results /" in error
+    assert not site.call.called
+
+
+def test_job_learns_the_paths_of_its_project_on_this_computer(site, top, monkeypatch):
+    (top.parent / "shortcut").symlink_to(top)
+    monkeypatch.setenv("PWD", str(top.parent / "shortcut"))
+
+    assert f"DMS_LOCAL_PATH={top}:{top.parent}/shortcut" in site.submit("train.py").environment
+
+
+def test_link_to_a_file_that_stays_at_home_is_named_and_sends_no_credential(site, top, capsys):
+    write_files(top, {".gitignore": "store", "store/blob": "", ".ssh/config": ""})
+    (top / "table").symlink_to("store/blob")
+    (top / "settings").symlink_to(top / ".ssh/config")
+
+    site.submit("--include", "settings", "train.py", "settings")
+
+    error = capsys.readouterr().err
+    assert "settings -> .ssh/config, table -> store/blob" in error and "--include store sends" in error
+    assert site.files == {".gitignore", "train.py", "table", "settings"}
+    site.submit("--include", "table", "train.py")
+    assert "store/blob" in site.files
 
 
 def test_included_requirements_above_the_project_travel(site, top):
@@ -322,9 +426,10 @@ def test_missing_module_is_answered_with_what_to_write_where(top, files, hint):
     ]
 
 
-def test_missing_module_of_the_repository_is_not_taken_for_a_package(top):
+def test_missing_module_of_the_repository_is_not_taken_for_a_package(top, monkeypatch):
     write_files(top, ["common/data.py", "demo/requirements.txt", "demo/go.py"])
-    script = ScriptRun.find(["demo/go.py"], ScriptOptions(), None)
+    monkeypatch.chdir("demo")
+    script = ScriptRun.find(["go.py"], ScriptOptions(), None)
 
     assert script.explain_failure("No module named 'common'") == [
         f"common lies above the project {top}/demo; add --upload {top}"

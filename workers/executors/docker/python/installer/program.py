@@ -21,6 +21,7 @@ from dataclasses import asdict, astuple
 from pathlib import Path
 from typing import Final, NoReturn
 
+from deployments.spec.python.local_path import LOCAL_PATH_VARIABLE, link_local_paths
 from deployments.spec.python.pins import Pins
 from workers.executors.docker.python.installer import job_environment, local_packages
 from workers.executors.docker.python.installer.gpu_builds import describe_unused_gpu
@@ -50,6 +51,7 @@ PASSWORD_IN_URL: Final = re.compile(r"://[^/\s]*@")
 
 def main(command: list[str]) -> NoReturn:
     """Start the command, or exit with the code of a `Failure`."""
+    link_local_paths(os.environ.pop(LOCAL_PATH_VARIABLE, ""))
     try:
         prepare_environment(take_order(), command)
     except InstallError as error:
