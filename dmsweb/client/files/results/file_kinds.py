@@ -20,16 +20,6 @@ from deployments.spec.formats.selection.select import ENVIRONMENT_MARKERS, TOOLI
 
 _PROTECTED_NAMES: Final = TOOLING_NAMES | ENVIRONMENT_MARKERS | {GITIGNORE, DMSIGNORE, ".gitattributes"}
 _PACKAGE_FOLDERS: Final = frozenset({"node_modules", "site-packages", "__pypackages__"})
-# `.pth` is missing on purpose: outside of an environment, such a file is a checkpoint of PyTorch.
-_CODE_NAME: Final = re.compile(
-    r".*\.(py[cwix]?|ipynb|so|dylib|dll|pyd|exe|(ba|z|k|c)?sh|fish|bat|cmd|ps1|[cm]?[jt]sx?|rb|pl|lua|r|jl|go|rs"
-    r"|java|php|c|cc|cpp|cuh?|h|hpp|mk|cmake|nix|toml|lock|dockerfile|code-workspace|desktop)"
-    r"|(gnu)?makefile|justfile|snakefile|pipfile|(docker|container)file.*|cmakelists\.txt|package(-lock)?\.json"
-    r"|(requirements|constraints).*\.(txt|in)|(setup|pytest|tox|mypy)\.(cfg|ini)"
-    r"|((docker-)?compose.*|environment|dvc)\.ya?ml",
-    re.DOTALL,
-)
-_SETTINGS_NAME: Final = re.compile(r".*\.(ya?ml|cfg|ini|conf|gin|jsonnet)|.*config.*\.json", re.DOTALL)
 # Python and pytest load these from any folder of a project, without being told its name.
 _AUTOLOADED_NAME: Final = re.compile(r"__init__\..*|(conftest|test_.*|.*_test)\.py", re.DOTALL)
 # A folder of such a name joins the installed packages, even without an `__init__.py`.
@@ -60,14 +50,6 @@ def contains_credential(file: str) -> bool:
         return False
     with open(file, "rb") as content:
         return has_credential_content(content.read(CONTENT_READ_BYTES))
-
-
-def is_code_name(name: str) -> bool:
-    return bool(_CODE_NAME.fullmatch(name.lower()))
-
-
-def is_settings_name(name: str) -> bool:
-    return bool(_SETTINGS_NAME.fullmatch(name.lower()))
 
 
 def is_autoloaded_name(name: str) -> bool:

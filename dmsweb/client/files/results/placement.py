@@ -25,6 +25,7 @@ from operator import attrgetter
 from pathlib import Path
 from typing import NamedTuple
 
+from deployments.spec.formats.code_files import is_code_name, is_settings_name
 from deployments.spec.formats.selection.gitignore import GitScope
 from dmsweb.client.files.results import file_kinds
 from dmsweb.client.files.results.staging import EARLIER, WITHHELD, StagingArea, iter_tree
@@ -270,7 +271,7 @@ class ResultsPlacer:
         return (
             top.is_job_made
             and self._destination.began_at != math.inf
-            and (record is not None or not (self._is_edited(place) or file_kinds.is_code_name(place.name)))
+            and (record is not None or not (self._is_edited(place) or is_code_name(place.name)))
             and not self._is_tracked(place)
             and not self._is_local_credential(str(place))
         )
@@ -324,8 +325,8 @@ class ResultsPlacer:
         ):
             return file_kinds.is_autoloaded_name(name)
         if os.path.islink(file.staged):  # it could give a folder with code another name
-            return file_kinds.is_code_name(name) or name in file_kinds.NAMESPACE_PACKAGES
-        return file_kinds.is_code_name(name) or bool(os.stat(file.staged).st_mode & stat.S_IXUSR)
+            return is_code_name(name) or name in file_kinds.NAMESPACE_PACKAGES
+        return is_code_name(name) or bool(os.stat(file.staged).st_mode & stat.S_IXUSR)
 
     def _is_source_file(self, file: _Arrival) -> bool:
         """Say whether the local file is a part of the person's program. One that was asked for by name is none."""
@@ -333,9 +334,9 @@ class ResultsPlacer:
             return False
         name = os.path.basename(file.place)
         is_output = file.top and (file.top.is_downloaded or file.top.is_job_made)
-        if file_kinds.is_code_name(name):
+        if is_code_name(name):
             return True
-        return not is_output and (file_kinds.is_settings_name(name) or _is_script(file.place))
+        return not is_output and (is_settings_name(name) or _is_script(file.place))
 
     def _is_unchanged_upload(self, file: _Arrival) -> bool:
         """Say whether the job only returns what it was given, so that the file here is the newer one."""
