@@ -139,9 +139,15 @@ _servers: dict[tuple[int, frozenset[tuple[str, str]]], Server] = {}
 
 
 def run(
-    arguments: Sequence[str], environment: Mapping[str, str], *, timeout_s: float, stdin: str | None = None
+    arguments: Sequence[str],
+    environment: Mapping[str, str],
+    *,
+    timeout_s: float,
+    stdin: str | None = None,
+    folder: Path | None = None,
 ) -> subprocess.CompletedProcess[str]:
     """Run `./dms ARGUMENTS` as `subprocess.run` would, and return what it printed."""
+    folder = folder or Path.cwd()
     shared = {name: value for name, value in environment.items() if name not in OF_ONE_COMMAND}
     key = _network(), frozenset(shared.items())
     if key not in _servers:
@@ -150,13 +156,14 @@ def run(
         # With such settings the command line does not even load: what it says then is what the test wants to see.
         return subprocess.run(
             [sys.executable, "-P", "-m", "dmsweb.cli", *arguments],
+            cwd=folder,
             env=dict(environment),
             capture_output=True,
             text=True,
             timeout=timeout_s,
             input=stdin,
         )
-    request = {"arguments": list(arguments), "environment": dict(environment), "folder": str(Path.cwd())}
+    request = {"arguments": list(arguments), "environment": dict(environment), "folder": str(folder)}
     with _memory() as given, _memory() as out, _memory() as err:
         given.write((stdin or "").encode())
         given.seek(0)

@@ -61,11 +61,16 @@ class Site:
         return (self.home / "secrets" / "cli-token").read_text().strip()
 
     def cli(
-        self, *args: str, check: bool = True, timeout_s: float = 120, stdin: str | None = None
+        self,
+        *args: str,
+        check: bool = True,
+        timeout_s: float = 120,
+        stdin: str | None = None,
+        folder: Path | None = None,
     ) -> subprocess.CompletedProcess[str]:
         """Run `./dms ARGS` against this site; AssertionError with its output when it fails."""
         environment = {**os.environ, **self.environment, "DMS_HOME": str(self.home)}
-        done = forked.run(args, environment, timeout_s=timeout_s, stdin=stdin)
+        done = forked.run(args, environment, timeout_s=timeout_s, stdin=stdin, folder=folder)
         if check:
             assert done.returncode == 0, (
                 f"dms {' '.join(args)}: {done.returncode}\n{done.stdout}\n{done.stderr}"

@@ -1,0 +1,134 @@
+"""All that the test knows of `dms run`: where it may differ from a local run. Each exception is one method.
+
+Sequences avoid the others: they write no code or credentials, stay inside the project and with one owner's machines,
+and have no packages, signals, sweeps or `--no-resume`.
+"""
+
+from collections.abc import Iterable, Set
+from dataclasses import dataclass, field
+from fnmatch import fnmatchcase
+
+from tests.e2e.like_local.drawing import CREDENTIAL
+from tests.e2e.like_local.folder import Entry, Tree
+from tests.e2e.like_local.sequence import Command, is_within
+
+
+@dataclass
+class FailedJob:
+    """What a job has written, and the local files that have stayed although it has deleted them."""
+
+    written: Tree = field(default_factory=dict)
+    deleted: Tree = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class Changes:
+    """A run, by the folder at its upload, the files that the job got, and those that it left."""
+
+    uploaded: Tree
+    given: Tree
+    left: Tree
+
+    def list_written(self) -> Tree:
+        return {path: entry for path, entry in self.left.items() if self.given.get(path) != entry}
+
+    def list_deleted(self) -> list[str]:
+        """Return the paths, each folder after its content."""
+        return sorted(self.given.keys() - self.left.keys(), reverse=True)
+
+
+class Exceptions:
+    """Follows one folder through its runs.
+
+    `kept_texts` must be in `.dms-results`. `has_conflict` says that the last run has met a second writer.
+    """
+
+    def __init__(self, dmsignore: Iterable[str]) -> None:
+        self.kept_texts: set[str] = set()
+        self.has_conflict = False
+        self._dmsignore = tuple(dmsignore)
+        self._results: Tree = {}
+        self._failed_jobs: dict[Command, FailedJob] = {}
+
+    # What the job sees
+
+    def select_job_files(self, command: Command, folder: Tree, ignored: Set[str]) -> Tree:
+        self._results = {path: entry for path, entry in self._results.items() if path in folder}
+        files = {
+            path: entry
+            for path, entry in folder.items()
+            if not self._is_private(path)
+            and (not self._is_own_ignored_file(path, ignored) or self._is_named(path, command, folder))
+        }
+        return self._continue_failed_job(command, folder, files)
+
+    def _is_private(self, path: str) -> bool:
+        """Credentials and what `.dmsignore` names stay at home. The judge's `.git` lies outside its folder."""
+        return any(fnmatchcase(path, pattern) for pattern in (CREDENTIAL, *self._dmsignore))
+
+    def _is_own_ignored_file(self, path: str, ignored: Set[str]) -> bool:
+        """The person's own files that Git ignores stay at home. A result travels, also after an edit."""
+        return path in ignored and path not in self._results
+
+    @staticmethod
+    def _is_named(path: str, command: Command, folder: Tree) -> bool:
+        """An argument that names an ignored path sends it, also through a link."""
+        named = [argument.path for argument in command.arguments]
+        named += [folder[name].content for name in named if name in folder and folder[name].kind == "link"]
+        # Git ignores `data` as a whole or not at all, whereas `*.log` does not make `out` an ignored path.
+        patterns = folder.get(".gitignore", Entry("file")).content.split()
+        ignored_folders = [pattern.strip("/") for pattern in patterns if pattern.endswith("/")]
+        return path in named or any(
+            is_within(path, name) and is_within(name, top) for name in named for top in ignored_folders
+        )
+
+    def _continue_failed_job(self, command: Command, folder: Tree, files: Tree) -> Tree:
+        """A continued job has its newest state, including its deletions, except where the folder has changed since."""
+        job = self._failed_jobs.get(command, FailedJob())
+        job.deleted = {path: entry for path, entry in job.deleted.items() if folder.get(path) == entry}
+        job.written = {path: entry for path, entry in job.written.items() if path in folder}
+        return {path: entry for path, entry in (job.written | files).items() if path not in job.deleted}
+
+    # What comes back
+
+    def place_results(
+        self, command: Command, changes: Changes, folder: Tree, job_id: str, exit_code: int
+    ) -> Tree:
+        """Return the folder after the download."""
+        folder, job = dict(folder), self._failed_jobs.pop(command, FailedJob())
+        self.has_conflict = False
+        for path in changes.list_deleted():
+            job.written.pop(path, None)
+            if self._is_deleted_here(path, folder):
+                self._keep_local_file(folder.pop(path))
+                del self._results[path]
+            elif path in changes.uploaded:
+                job.deleted[path] = changes.uploaded[path]
+        for path, entry in sorted(changes.list_written().items()):
+            job.deleted.pop(path, None)
+            job.written[path] = entry
+            if folder.get(path) != entry:
+                place = self._avoid_second_writer(path, changes, folder, job_id)
+                for replaced in [other for other in folder if is_within(other, place)]:
+                    self._keep_local_file(folder.pop(replaced), replacement=entry)
+                folder[place] = self._results[place] = entry
+        if exit_code:
+            self._failed_jobs[command] = job
+        return folder
+
+    def _is_deleted_here(self, path: str, folder: Tree) -> bool:
+        """Of the files that a job has deleted, only an unedited earlier result goes. Any other stays."""
+        has_content = any(other.startswith(f"{path}/") for other in folder)
+        return path in folder and self._results.get(path) == folder[path] and not has_content
+
+    def _keep_local_file(self, entry: Entry, replacement: Entry | None = None) -> None:
+        """A file that a job replaces or deletes is kept in `.dms-results`. One that has only grown is not replaced."""
+        if entry.kind == "file" and not (replacement and replacement.content.startswith(entry.content)):
+            self.kept_texts.add(entry.content)
+
+    def _avoid_second_writer(self, path: str, changes: Changes, folder: Tree, job_id: str) -> str:
+        """A file that has changed here since the upload stays, and the result arrives beside it."""
+        if folder.get(path) in (None, changes.uploaded.get(path)):
+            return path
+        self.has_conflict = True
+        return f"{path}.{job_id[:8]}"

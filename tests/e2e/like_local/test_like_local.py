@@ -1,0 +1,91 @@
+"""`dms run` prints, returns and leaves behind what `uv run` does, apart from what `exceptions.py` lists.
+
+A failure names all failing seeds, and shrinks the first. DMS_LIKE_LOCAL=SEED:COUNT plays the seeds from SEED on.
+"""
+
+import os
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from functools import partial
+from itertools import batched
+
+import pytest
+
+from tests.e2e.like_local.drawing import draw_sequence
+from tests.e2e.like_local.folder import PYTHON_VERSION
+from tests.e2e.like_local.sequence import Sequence
+from tests.e2e.like_local.shrinking import shrink_sequence
+from tests.e2e.like_local.twins import Difference, find_difference
+from tests.support.examples import get_search_length, get_search_seed, is_full_run
+from tests.support.live.site_pair import sites
+from tests.support.python_jobs import tag_official_image
+from tests.support.site import Site
+
+__all__ = ["sites"]
+
+VARIABLE = "DMS_LIKE_LOCAL"
+SIDE_BY_SIDE = 3
+SEQUENCES_BETWEEN_CLEANUPS = 30
+SHRINKING_S = 240
+
+
+def choose_seeds(first: int, ci_count: int, full_count: int) -> range:
+    if chosen := os.environ.get(VARIABLE):
+        first, count = map(int, chosen.split(":"))
+        return range(first, first + count)
+    first += get_search_seed()
+    return range(first, first + (get_search_length(full_count) if is_full_run() else ci_count))
+
+
+OWN_SITE_SEEDS = choose_seeds(1, ci_count=6, full_count=600)
+OTHER_SITE_SEEDS = choose_seeds(1001, ci_count=2, full_count=100)
+pytestmark = [
+    pytest.mark.ci,
+    pytest.mark.timeout(600 + SHRINKING_S + 30 * len(OWN_SITE_SEEDS)),
+    pytest.mark.xdist_group("site"),  # in one process, because both tests tag the same image
+]
+
+
+@pytest.fixture(scope="module", autouse=True)
+def official_image() -> Iterator[None]:
+    with tag_official_image(PYTHON_VERSION):
+        yield
+
+
+def delete_ended_jobs(site: Site) -> None:
+    for job_id in site.ask("/dms/node/deployment/prune", All=True).get("Unfetched") or ():
+        site.cli("delete", job_id)
+
+
+def format_failure(seed: int, sequence: Sequence, difference: Difference) -> str:
+    played = replace(sequence, runs=sequence.runs[: difference.run_count])
+    return f"{VARIABLE}={seed}:1\n{played.format_reproduction()}\n{difference.report}\n"
+
+
+def check_sequences(site: Site, seeds: range) -> None:
+    play = partial(find_difference, site)
+    failures: dict[int, Difference] = {}
+    with ThreadPoolExecutor(SIDE_BY_SIDE) as pool:
+        for batch in batched(seeds, SEQUENCES_BETWEEN_CLEANUPS, strict=False):
+            for seed, difference in zip(batch, pool.map(play, map(draw_sequence, batch)), strict=True):
+                if difference:
+                    failures[seed] = difference
+                    print(format_failure(seed, draw_sequence(seed), difference), flush=True)
+            delete_ended_jobs(site)
+    if failures:
+        seed = min(failures)
+        shrunk = format_failure(
+            seed, *shrink_sequence(draw_sequence(seed), failures[seed], play, SHRINKING_S)
+        )
+        pytest.fail(f"the seeds {list(failures)} differ; the first one, shrunk:\n{shrunk}", pytrace=False)
+
+
+def test_run_on_the_own_site_matches_a_local_run(site: Site) -> None:
+    check_sequences(site, OWN_SITE_SEEDS)
+
+
+def test_run_on_another_site_matches_a_local_run(sites: tuple[Site, Site]) -> None:
+    borrower, lender = sites
+    lender.cli("machines", "allow", "images", f"python:{PYTHON_VERSION}")
+    check_sequences(borrower, OTHER_SITE_SEEDS)
