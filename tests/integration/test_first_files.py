@@ -100,7 +100,7 @@ def test_changes_are_read_without_the_large_results_beside_them(rig: Rig) -> Non
     ended, _ = rig.run("sh", "-c", script)
     if not HostPath.find(rig.docker._engine, rig.docker._require_container(ended.execution_id), "/work"):
         pytest.skip("the site cannot open the files of a container")
-    _, chunks = rig.docker.open_changes(ended.execution_id, "/work", lambda path: path == b"out")
+    _, chunks, _ = rig.docker.open_changes(ended.execution_id, "/work", lambda path: path == b"out")
     with tarfile.open(fileobj=io.BytesIO(b"".join(chunks))) as archive:
         assert archive.getnames() == ["work", "work/log"]
 

@@ -100,7 +100,7 @@ def test_run_copies_and_reads_back_only_what_has_changed(rig: Rig, project: Proj
     assert project.sent == {"train.sh"}
     assert set(rig.docker.list_unchanged_files(execution_id, "/work")) == ALL - {"data/a"}
 
-    _, chunks = rig.docker.open_changes(execution_id, "/work", b"skipped".__eq__)
+    _, chunks, _ = rig.docker.open_changes(execution_id, "/work", b"skipped".__eq__)
     with tarfile.open(fileobj=io.BytesIO(b"".join(chunks))) as tar:
         contents = {item.name: tar.extractfile(item).read() for item in tar if item.isfile()}  # type: ignore[union-attr]
         assert tar.getmember("work/link").linkname == "/etc/passwd"
@@ -145,7 +145,7 @@ def test_engine_reads_more_changes_than_the_site_holds_in_memory(
     for module in (project_folder, project_changes):
         monkeypatch.setattr(module, "LISTED_MAX", 5)
     execution_id = project.finish(project.request(script))
-    _, chunks = rig.docker.open_changes(execution_id, "/work", lambda path: False)
+    _, chunks, _ = rig.docker.open_changes(execution_id, "/work", lambda path: False)
     with tarfile.open(fileobj=io.BytesIO(b"".join(chunks))) as tar:
         assert sum(item.isfile() for item in tar) == len(ALL) + 6
 

@@ -160,6 +160,30 @@ def test_changes_are_kept_and_corrected_uploads_replace_them(node, monkeypatch, 
     ]
 
 
+@pytest.mark.parametrize("results", [(), ["data"]], ids=["changes", "named"])
+@pytest.mark.parametrize("kept_min_entries", [inputs.KEPT_MIN_ENTRIES, 0], ids=["copied", "kept"])
+def test_deletions_of_the_job_and_of_its_owner_both_hold(node, monkeypatch, kept_min_entries, results):
+    monkeypatch.setattr(inputs, "KEPT_MIN_ENTRIES", kept_min_entries)
+    script = """echo $(find data old -type f | sort); [ -e data/kept ] && { touch data/bad; exit 1; }
+        rm -r old data/gone data/edited; echo job | tee data/kept data/bad >/dev/null; exit 1"""
+    owner = factories.make_owner()
+
+    def build(*files, **fields):
+        files = ("data/gone=1", "data/same=1", "empty/", "old/a=1", *files)
+        return build_job(owner, script, results=results, files=files, keep_changes="/work", **fields)
+
+    deployment = factories.submit_ensemble(node, owner, build("data/edited=1"))
+    deleted = AllocationResults().open(run_attempt(deployment)).deleted_names
+    assert deleted == {b"work/old", b"work/old/a", b"work/data/gone", b"work/data/edited"}
+
+    superseded = {"version": 2, "paths": ["data/bad"]}
+    corrected = build("data/edited=2", "data/kept=job\n", "old/new=1", superseded=superseded)
+    job = apply(deployment, corrected, resume=True)
+    assert read_output(job) == "data/edited data/kept data/same old/new"
+    assert b"work/data/kept" in AllocationResults().open(job).entries  # although it came with the upload
+    assert read_output(start(deployment, resume=True)) == "data/bad data/edited data/kept data/same old/new"
+
+
 @pytest.mark.parametrize(
     ("before", "after"),
     [

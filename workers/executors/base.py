@@ -8,7 +8,7 @@ this label.
 import os
 import socket
 import threading
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
@@ -292,10 +292,10 @@ class Streams(Protocol):
 
     def open_changes(
         self, execution_id: str, folder: str, is_skipped: Callable[[bytes], bool]
-    ) -> tuple[str, Generator[bytes]]:
+    ) -> tuple[str, Generator[bytes], Collection[str]]:
         """Do as `open_archive` for the absolute path of an uploaded folder.
 
-        The archive may lack the files that are still the uploaded ones, and the paths in it that `is_skipped`.
+        The archive may lack the paths in it that `is_skipped`, and the unchanged ones, which are then the third value.
         """
 
     def list_unchanged_files(self, execution_id: str, folder: str) -> Mapping[str, os.stat_result]:

@@ -2,7 +2,7 @@
 
 import os
 import socket
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from deployments.access.logs.query import LogQuery
@@ -141,9 +141,9 @@ class BaseExecutor(Executor):
 
     def open_changes(
         self, execution_id: str, folder: str, is_skipped: Callable[[bytes], bool]
-    ) -> tuple[str, Generator[bytes]]:
+    ) -> tuple[str, Generator[bytes], Collection[str]]:
         """Return the whole folder, because only its content shows what has changed."""
-        return self.open_archive(execution_id, folder)
+        return *self.open_archive(execution_id, folder), ()
 
     def list_unchanged_files(self, execution_id: str, folder: str) -> Mapping[str, os.stat_result]:
         """Return nothing, because only its content shows whether a file has changed."""

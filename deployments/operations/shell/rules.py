@@ -47,6 +47,7 @@ def build_shell_ensemble(ensemble: Ensemble, name: str, *, job_id: str, peer: st
         workload=workload,
         results=job.results,
         keep_changes=job.keep_changes,
+        superseded=job.superseded,
     )
     return replace(
         one_off,

@@ -5,11 +5,13 @@ A version of results is a bundle. The files of each path of `results` lie under 
     0/model.pt
     1/lightning_logs/..
     paths.json       ["out", "/work"], because a later version of the job may have other `results`
-    originals.json   for `keep_changes`: the fingerprint that each changed file had in the upload
+    originals.json   for `keep_changes`: the `FolderChanges`
 """
 
+import json
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import asdict, dataclass
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field
 from enum import StrEnum
 from itertools import chain, repeat
 from typing import Any, Final, Self, TypedDict
@@ -18,8 +20,42 @@ from deployments.spec.formats.entries import PATH_MAX
 from deployments.spec.formats.paths import normalize_from_root
 
 PATHS_FILE, ORIGINALS_FILE = "paths.json", "originals.json"
+ORIGINALS_MAX_BYTES: Final = 64 << 20
 # Python makes these again, so they are no changes of a job's folder.
 GENERATED_FOLDERS: Final = frozenset({"__pycache__", ".venv"})
+
+
+@dataclass(frozen=True, slots=True)
+class FolderChanges:
+    """What a job has done to the upload at `folder`. That is empty in versions that do not know their deletions.
+
+    By their paths in the folder, `originals` has the fingerprints that the changed files had in the upload, and
+    `deleted` those of the entries that are gone. `superseded_version` is that of the ensemble's field `superseded`.
+    """
+
+    originals: Mapping[str, object] = field(default_factory=dict)
+    folder: str = ""
+    deleted: Mapping[str, object] = field(default_factory=dict)
+    superseded_version: int = 0
+
+    def document(self) -> dict[str, object]:
+        """Return the content of the file. Sites refuse further files, so the rest has a key that is no path."""
+        rest = {"folder": self.folder, "deleted": self.deleted, "superseded_version": self.superseded_version}
+        return {**self.originals, "/": rest}
+
+    @classmethod
+    def parse(cls, data: bytes | None) -> Self:
+        """Return the changes in a file that may be missing or invalid: another site may have written it."""
+        with suppress(ValueError, RecursionError):
+            match document := json.loads(data or b""):
+                case {
+                    "/": {"folder": str(folder), "deleted": dict(deleted), "superseded_version": int(version)}
+                }:
+                    "".join([folder, *deleted]).encode(errors="surrogateescape")  # as the names of files do
+                    return cls(document, folder, deleted, version)
+                case dict():
+                    return cls(document)
+        return cls()
 
 
 class OmissionKind(StrEnum):

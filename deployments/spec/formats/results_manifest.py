@@ -1,12 +1,13 @@
 """The manifest of one path of a job's results, as a client gets it. Each line is a JSON document.
 
-    {"version": "9f86d0..", "attempt": 1, "path": "/work/out", "entries": 2, "knows_upload": true}
+    {"version": "9f86d0..", "attempt": 1, "path": "/work/out", "entries": 2, "knows_upload": true, "deleted": 1}
+    {"deleted":"old.pt"}
     {"path":".","type":"folder","mode":493,"uploaded":true}
     {"path":"model.pt","type":"file","mode":420,"size":5,"parts":["2cf24d.."]}
 
 The entries are those of a bundle, but a single file is called `.`, and a link may lead anywhere. `uploaded` marks a
 folder, or an unchanged file, that the job got with its upload. Another site has written the names, so the reader
-checks all of it.
+checks all of it. The uploaded paths that the job has deleted come first, and only if the client asks for them.
 """
 
 import json
@@ -22,6 +23,7 @@ from deployments.spec.formats.entries import (
     SIZE_MAX,
     BundleEntry,
     InvalidBundleError,
+    decode_file_name,
     is_digest,
     is_target,
     validate_entry_stream,
@@ -41,6 +43,7 @@ class ManifestHeader:
     path: str
     entries: int
     knows_upload: bool
+    deleted: int = 0
 
     def to_json_line(self) -> bytes:
         return json.dumps(asdict(self)).encode() + b"\n"
@@ -48,15 +51,17 @@ class ManifestHeader:
     @classmethod
     def parse(cls, line: bytes) -> Self:
         """Raise InvalidBundleError if the line is no header."""
-        match _load_line(line):
+        document = _load_line(line)
+        match {"deleted": 0} | document:
             case {
                 "version": str(version),
                 "attempt": int(attempt),
                 "path": str(path),
                 "entries": int(entries),
                 "knows_upload": bool(knows_upload),
-            } if is_digest(version) and path.startswith("/"):
-                return cls(version, attempt, path, entries, knows_upload)
+                "deleted": int(deleted),
+            } if is_digest(version) and path.startswith("/") and deleted >= 0:
+                return cls(version, attempt, path, entries, knows_upload, deleted)
         raise InvalidBundleError("the manifest of the results has no valid header")
 
 
@@ -69,6 +74,21 @@ class ManifestEntry(NamedTuple):
     def to_json_line(self) -> bytes:
         line = self.entry.to_json_line(with_owner=False)
         return line[:-2] + _UPLOADED_END + b"\n" if self.is_uploaded else line
+
+
+def format_deletion_line(path: bytes) -> bytes:
+    """Return the line for a deleted path."""
+    return json.dumps({"deleted": decode_file_name(path)}).encode() + b"\n"
+
+
+def parse_deletion_line(line: bytes) -> str:
+    """Return a deleted path. Raise InvalidBundleError if it could lead out of the results."""
+    path = _load_line(line).get("deleted")
+    if isinstance(path, str) and "\0" not in path and {"", ".", ".."}.isdisjoint(path.split("/")):
+        with suppress(UnicodeError):
+            path.encode(errors="surrogateescape")
+            return path
+    raise InvalidBundleError("a deleted path of the results is invalid")
 
 
 def parse_manifest_entries(

@@ -19,6 +19,7 @@ from deployments.spec.formats.entries import (
     BundleEntry,
     include_external_links,
 )
+from deployments.spec.formats.results import ORIGINALS_FILE, ORIGINALS_MAX_BYTES, FolderChanges
 
 LINKS_MAX: Final = 40
 # The folders above the results are not stored. They are the only entries without a mode.
@@ -46,6 +47,14 @@ class ResultsReader:
             if position in tops:
                 _insert_entry(entries, entry.copy_to(tops[position] + slash + below))
         return entries
+
+    @cached_property
+    def deleted_names(self) -> frozenset[bytes]:
+        """The names of the uploaded files, links and folders that the job has deleted."""
+        changes = FolderChanges.parse(
+            self.store.file(self.version.digest, ORIGINALS_FILE, ORIGINALS_MAX_BYTES)
+        )
+        return frozenset(_to_name(f"{changes.folder}/{path}") for path in changes.deleted)
 
     def resolve(self, path: str) -> bytes:
         """Return the name of an absolute path, or of one that begins as an entry of `results`. Links are followed.

@@ -5,7 +5,7 @@ import os
 import shutil
 import socket
 import threading
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -563,12 +563,12 @@ class DockerExecutor(BaseExecutor):
 
     def open_changes(
         self, execution_id: str, folder: str, is_skipped: Callable[[bytes], bool]
-    ) -> tuple[str, Generator[bytes]]:
+    ) -> tuple[str, Generator[bytes], Collection[str]]:
         """Return an archive of a folder. Only that of a kept project leaves the unchanged files out."""
         document = self._require_container(execution_id)
         if changes := self.projects.open_changes(document, folder, is_skipped):
-            return folder, changes
-        return archive.open_container_archive(self._engine, document, folder, is_skipped)
+            return folder, *changes
+        return *archive.open_container_archive(self._engine, document, folder, is_skipped), ()
 
     def list_unchanged_files(self, execution_id: str, folder: str) -> Mapping[str, os.stat_result]:
         """Return the files of a kept project that are still the uploaded ones."""

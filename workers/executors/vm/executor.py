@@ -1,6 +1,6 @@
 """The executor `vm`: containers with QEMU, which otherwise live like those of the executor `docker`."""
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Collection, Generator
 from dataclasses import replace
 from functools import cached_property
 
@@ -126,9 +126,9 @@ class VmExecutor(DockerExecutor):
 
     def open_changes(
         self, execution_id: str, folder: str, is_skipped: Callable[[bytes], bool]
-    ) -> tuple[str, Generator[bytes]]:
+    ) -> tuple[str, Generator[bytes], Collection[str]]:
         """Raise ExecutorError, as for any other archive."""
-        return self.open_archive(execution_id, folder)
+        return *self.open_archive(execution_id, folder), ()
 
     def rescue_volumes(
         self, execution_id: str, unnamed: UnnamedVolumeFactory, alive: Callable[[], None]

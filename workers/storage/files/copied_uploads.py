@@ -37,8 +37,8 @@ class CopiedUpload:
     digest: str
     path: str
     own: bool
-    # The paths of `results` that the container gets from an earlier attempt instead.
-    restored: Sequence[str] = ()
+    # Returns the paths that an earlier attempt has replaced or deleted.
+    list_hidden: Callable[[], Sequence[str]] = list
     # Without it, all chunks have been checked. With it, only those that are copied will be.
     fetcher: ChunkFetcher | None = None
     report: Reporter = ignore_progress
@@ -53,13 +53,16 @@ class CopiedUpload:
         return self.stream_entries(self.list_entries(inside.mount_points, inside.working_directory), inside)
 
     def list_entries(self, mount_points: Sequence[str], working_directory: str) -> list[BundleEntry]:
-        """Return the entries for the container's own files, without the paths of volumes and of restored results."""
-        restored = [posixpath.normpath(posixpath.join(working_directory, path)) for path in self.restored]
-        if is_at_or_below(self.path, restored):
+        """Return the entries for the container's own files, without the hidden paths and those of volumes."""
+        entries = self._read_entries()
+        hidden = [posixpath.normpath(posixpath.join(working_directory, path)) for path in self.list_hidden()]
+        if is_at_or_below(self.path, hidden):
             return []
-        places = filter(None, map(self._locate, (*mount_points, *restored)))
-        covered = tuple(b"/".join(segments) + b"/" for segments in places)
-        return [entry for entry in self._read_entries() if not (entry.path + b"/").startswith(covered)]
+        covered = set(map(b"/".join, filter(None, map(self._locate, (*mount_points, *hidden)))))
+        for entry in entries if covered else ():  # a folder comes before its content
+            if entry.path.rpartition(b"/")[0] in covered:
+                covered.add(entry.path)
+        return [entry for entry in entries if entry.path not in covered]
 
     def resolve_owner(self, entry: BundleEntry, user: UidGid) -> UidGid:
         """Return to whom an entry belongs in a container of this user."""

@@ -61,7 +61,7 @@ def attach_input_files(request: ExecutionRequest, allocation: Allocation) -> Exe
     request = _add_downloads(request)
     earlier = _find_earlier_results(request, allocation)
     if request.workload.bundles:
-        request = _add_bundles(request, allocation, earlier.replaced_paths if earlier else ())
+        request = _add_bundles(request, allocation, earlier.list_hidden_paths if earlier else list)
     if request.workload.datasets:
         request = _add_datasets(request, allocation)
     if earlier:
@@ -77,7 +77,7 @@ def attach_input_files(request: ExecutionRequest, allocation: Allocation) -> Exe
 
 
 def _add_bundles(
-    request: ExecutionRequest, allocation: Allocation, restored: Sequence[str]
+    request: ExecutionRequest, allocation: Allocation, list_hidden: Callable[[], Sequence[str]]
 ) -> ExecutionRequest:
     files = [file for file in request.workload.files if file.bundle]
     store = BundleStore.for_owner(settings.DMS_HOME.root, allocation.storage_owner_key)
@@ -123,7 +123,7 @@ def _add_bundles(
             if source is not None and digest not in copied:
                 store.drop_chunks(digest)
         elif volume is None:
-            uploads.append(_prepare_copy(request, allocation, store, digest, place, restored))
+            uploads.append(_prepare_copy(request, allocation, store, digest, place, list_hidden))
         elif volume.new:
             _fetch_for_start(
                 request, allocation, store, digest, partial(store.verify, digest, request.progress)
@@ -151,7 +151,7 @@ def _prepare_copy(
     store: BundleStore,
     digest: str,
     place: str,
-    restored: Sequence[str],
+    list_hidden: Callable[[], Sequence[str]],
 ) -> CopiedUpload:
     """Fetch a bundle that the container gets as its own files. Of a job's large folder, it may need only a part."""
     fetcher: ChunkFetcher = partial(_fetch_for_start, request, allocation, store, digest)
@@ -160,9 +160,9 @@ def _prepare_copy(
     if request.cache and is_at_or_below(request.workload.working_directory, [place]):
         bundle = fetcher(partial(store.read_bundle, digest))
         if bundle.type == FOLDER and (bundle.entries >= KEPT_MIN_ENTRIES or bundle.size >= KEPT_MIN_BYTES):
-            return CopiedUpload(store, digest, place, own, restored, fetcher, request.progress)
+            return CopiedUpload(store, digest, place, own, list_hidden, fetcher, request.progress)
     fetcher(partial(store.verify, digest, request.progress))
-    return CopiedUpload(store, digest, place, own, restored)
+    return CopiedUpload(store, digest, place, own, list_hidden)
 
 
 def _find_earlier_results(request: ExecutionRequest, allocation: Allocation) -> EarlierResults | None:

@@ -20,11 +20,11 @@ from deployments.spec.formats.entries import (
     decode_file_name,
     describe_link_escape,
 )
-from deployments.spec.formats.results import ORIGINALS_FILE, PATHS_FILE
+from deployments.spec.formats.results import ORIGINALS_FILE, PATHS_FILE, FolderChanges
 from deployments.spec.formats.shared_chunks import EntryWithContent, pack_small_files
 from workers.storage.files.bundle_builder import store_folder_bundle
 from workers.storage.files.store import BundleStore
-from workers.storage.results.changes import ChangeFilter
+from workers.storage.results.changes import ChangeFilter, fingerprint_entry
 from workers.storage.results.store import ResultsStore
 
 # Every virtual environment of Python has this file at its top.
@@ -48,6 +48,11 @@ class ResultsBuilder:
         self._store, self._neighbor, self._on_chunk = store, neighbor, on_chunk
         self.entries: dict[bytes, BundleEntry] = {ROOT: BundleEntry(ROOT, FOLDER, 0o755)}
         self._changes: dict[bytes, ChangeFilter] = {}
+        # Where the named positions lie in the folder of the changes.
+        self._named_tops: dict[bytes, bytes] = {}
+        # The paths that the job has, but that are no results. Its deletions are known once it has been read whole.
+        self._present: set[bytes] = set()
+        self._is_read_whole = False
         self._withheld: tuple[bytes, ...] = ()
         self._protection = store.protect_chunks()
         # Small files wait here, because only `finish` knows which of them share a chunk.
@@ -62,9 +67,20 @@ class ResultsBuilder:
         self._protection.__exit__(None, None, None)
         self._spool.raw.close()  # without a flush, which a full disk would fail
 
-    def keep_only_changes(self, position: int, changes: ChangeFilter) -> None:
-        """Let a position hold only what the job has created or changed."""
-        self._changes[b"%d" % position] = changes
+    def keep_only_changes(self, changes: ChangeFilter, named_places: Sequence[str]) -> ChangeFilter:
+        """Let the position after the named ones hold only the other changes of the job. Return its filter."""
+        tops = enumerate(map(changes.locate, named_places))
+        self._named_tops = {b"%d" % position: top for position, top in tops if top}
+        self._changes[b"%d" % len(named_places)] = others = changes.without(named_places)
+        return others
+
+    def note_present(self, paths: Iterable[bytes]) -> None:
+        """Note paths that the job has, although they are not added."""
+        self._present.update(paths)
+
+    def confirm_read_whole(self) -> None:
+        """Note that the job has no other paths than those that were added or noted, so it has deleted the rest."""
+        self._is_read_whole = True
 
     def withhold(self, position: int, place: str, secret_paths: Iterable[str]) -> None:
         """Keep the secrets inside the folder `place` out of its position."""
@@ -123,6 +139,7 @@ class ResultsBuilder:
             return False
         if entry.type != FOLDER and position in self._changes:
             if self._changes[position].is_unchanged(below or ROOT, entry):
+                self._present.add(entry.path)
                 return False
         elif entry.type == LINK and not below:
             return False
@@ -158,13 +175,13 @@ class ResultsBuilder:
         return self._store.commit_bundle(digest, uploads=False)
 
     def _finish_changes(self, position: bytes, changes: ChangeFilter) -> None:
-        """Drop environments and the uploaded folders without changes, and note which uploads the job has changed."""
+        """Drop environments and the uploaded folders without changes, and note what the job has done to its upload."""
+        deleted = dict(self._iter_deletions(position, changes)) if self._is_read_whole else {}
         prefix = position + b"/"
         paths = sorted((path for path in self.entries if path.startswith(prefix)), reverse=True)
         markers = (path for path in paths if path.endswith(ENVIRONMENT_MARKER) and path.count(b"/") > 1)
         environments = tuple(path.removesuffix(ENVIRONMENT_MARKER) + b"/" for path in markers)
         needed_folders: set[bytes] = set()
-        originals: dict[str, str] = {}
         for path in paths:  # a folder comes after its content
             entry, below = self.entries[path], path.removeprefix(prefix)
             is_idle = (
@@ -174,10 +191,33 @@ class ResultsBuilder:
                 del self.entries[path]
                 continue
             needed_folders.add(posixpath.dirname(path))
-            if entry.type != FOLDER and (fingerprint := changes.fingerprint_upload(below)):
-                originals[decode_file_name(below)] = fingerprint
-        if originals:
-            self._add_document(ORIGINALS_FILE, originals)
+        files = (path for path, entry in self.entries.items() if entry.type != FOLDER)
+        originals = {
+            decode_file_name(below): fingerprint
+            for below in self._locate_in_folder(position, files)
+            if (fingerprint := changes.fingerprint_upload(below))
+        }
+        folder = changes.folder if self._is_read_whole else ""
+        record = FolderChanges(originals, folder, deleted, changes.superseded_version)
+        self._add_document(ORIGINALS_FILE, record.document())
+
+    def _iter_deletions(self, position: bytes, changes: ChangeFilter) -> Iterator[tuple[str, str]]:
+        """Yield the path and the fingerprint of each uploaded entry that the job no longer has."""
+        present = {ROOT, *self._locate_in_folder(position, self.entries.keys() | self._present)}
+        # The named results were read, too. Nobody has looked at what lies under a volume or a secret.
+        unread = replace(changes, skipped=changes.skipped.difference(self._named_tops.values()))
+        for path, entry in changes.uploaded.items():
+            if path not in present and not unread.is_skipped(path):
+                yield decode_file_name(path), fingerprint_entry(entry)
+
+    def _locate_in_folder(self, changes_position: bytes, paths: Iterable[bytes]) -> Iterator[bytes]:
+        """Yield the path in the folder of the changes for each path of the bundle that lies there."""
+        for path in paths:
+            position, slash, below = path.partition(b"/")
+            if position == changes_position:
+                yield below
+            elif position in self._named_tops:
+                yield self._named_tops[position] + slash + below
 
     def _add_document(self, name: str, document: object) -> None:
         data, path = json.dumps(document).encode(), name.encode()

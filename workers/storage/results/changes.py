@@ -18,25 +18,37 @@ from workers.storage.files.store import BundleStore, MissingChunkError
 
 @dataclass(frozen=True, slots=True)
 class ChangeFilter:
-    """A job's folder, the files with which it begins, and the paths in it that are no changes, relative to it."""
+    """A job's folder, the files with which it begins, and the paths in it that are no changes, relative to it.
+
+    The `inherited` uploads are results of the job's earlier attempts, and stay results.
+    """
 
     folder: str
     uploaded: Mapping[bytes, BundleEntry]
+    inherited: frozenset[bytes] = frozenset()
+    superseded_version: int = 0
     skipped: frozenset[bytes] = frozenset()
 
     @classmethod
-    def for_job(cls, allocation: Allocation) -> Self:
-        """Return the filter of an allocation."""
-        folder = posixpath.normpath(allocation.parsed_spec.keep_changes)
-        return cls(folder, load_uploaded_entries(allocation, folder)).without(list_excluded_paths(allocation))
+    def for_job(cls, allocation: Allocation, earlier: Iterable[BundleEntry]) -> Self:
+        """Return the filter of an attempt that has started with the `earlier` results in its folder."""
+        spec = allocation.parsed_spec
+        folder = posixpath.normpath(spec.keep_changes)
+        uploaded = load_uploaded_entries(allocation, folder)
+        inherited = frozenset(
+            entry.path for entry in earlier if is_same_entry(entry, uploaded.get(entry.path))
+        )
+        changes = cls(folder, uploaded, inherited, spec.superseded.version if spec.superseded else 0)
+        return changes.without(list_excluded_paths(allocation))
 
     def without(self, places: Iterable[str]) -> Self:
         """Return the filter that also skips these absolute paths."""
-        top = f"{self.folder}/"
-        below = (
-            place.removeprefix(top) for place in map(posixpath.normpath, places) if place.startswith(top)
-        )
-        return replace(self, skipped=self.skipped.union(map(os.fsencode, below)))
+        return replace(self, skipped=self.skipped.union(filter(None, map(self.locate, places))))
+
+    def locate(self, place: str) -> bytes:
+        """Return the path in the folder for an absolute one; empty if that is not below the folder."""
+        place, top = posixpath.normpath(place), f"{self.folder}/"
+        return os.fsencode(place.removeprefix(top)) if place.startswith(top) else b""
 
     def is_skipped(self, path: bytes) -> bool:
         """Return whether a path, or a folder above it, can hold no results."""
@@ -55,7 +67,8 @@ class ChangeFilter:
 
     def fingerprint_upload(self, path: bytes) -> str:
         """Return the fingerprint of the uploaded entry at a path; empty if there is none."""
-        return fingerprint_entry(self.uploaded[path]) if path in self.uploaded else ""
+        is_input = path in self.uploaded and path not in self.inherited
+        return fingerprint_entry(self.uploaded[path]) if is_input else ""
 
 
 def load_uploaded_entries(allocation: Allocation, folder: str) -> dict[bytes, BundleEntry]:
@@ -72,6 +85,11 @@ def load_uploaded_entries(allocation: Allocation, folder: str) -> dict[bytes, Bu
 def fingerprint_entry(entry: BundleEntry) -> str:
     """Return a short text that differs for entries of different type or content."""
     return compute_chunk_digest(" ".join((entry.type, *entry.chunks)).encode() + entry.to)[:32]
+
+
+def is_same_entry(entry: BundleEntry, other: BundleEntry | None) -> bool:
+    """Say whether two entries have the same type and content."""
+    return other is not None and (entry.type, entry.chunks, entry.to) == (other.type, other.chunks, other.to)
 
 
 def list_excluded_paths(allocation: Allocation) -> Sequence[str]:

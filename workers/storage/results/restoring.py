@@ -3,19 +3,20 @@
 Nothing is restored where a volume is mounted, because the volume has its own files, which may be newer.
 """
 
-import json
 import os
 import posixpath
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import cached_property, partial
 from itertools import chain, pairwise
 from pathlib import PurePosixPath
-from typing import Final, Self
+from typing import Self
+from urllib.parse import unquote_to_bytes
 
 from capabilities.rules.refusal import Refusal
+from deployments.lifecycle.allocation.services.checkpoints import find_saved_results
 from deployments.models import Allocation
 from deployments.spec.formats.entries import (
     FOLDER,
@@ -27,22 +28,25 @@ from deployments.spec.formats.entries import (
     parse_mtime_ns,
 )
 from deployments.spec.formats.restore_order import split_by_change_order
-from deployments.spec.formats.results import ORIGINALS_FILE
+from deployments.spec.formats.results import ORIGINALS_FILE, ORIGINALS_MAX_BYTES, FolderChanges
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import LARGE_FILE_BYTES, ArchiveFactory, ContainerView
 from workers.storage.files.store import MissingChunkError
 from workers.storage.files.trees import stream_bundle_archive
-from workers.storage.results.changes import fingerprint_entry, load_uploaded_entries
+from workers.storage.results.changes import (
+    ChangeFilter,
+    fingerprint_entry,
+    is_same_entry,
+    load_uploaded_entries,
+)
 from workers.storage.results.store import ResultsStore
-
-ORIGINALS_MAX_BYTES: Final = 64 << 20
 
 
 class ResultsUnavailableError(Exception):
     """The site that has a job's checkpoint does not answer, so the start has to wait."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class EarlierResults:
     """The entries of a version for each of its paths that today's ensemble keeps, relative to that path.
 
@@ -86,37 +90,78 @@ class EarlierResults:
         }
         return cls(allocation, store, digest, safe, is_refetchable)
 
-    @property
-    def replaced_paths(self) -> list[str]:
-        """The paths at which the results replace the upload. To an uploaded folder itself, they are added."""
-        folders = {posixpath.normpath(file.path) for file in self.allocation.workload.files if file.bundle}
-        return [path for path in self.entries_by_path if _locate_path(self.allocation, path) not in folders]
+    def list_hidden_paths(self) -> list[str]:
+        """Return the paths at which the container does not get its upload, which must be here.
+
+        The results replace those, or the job has deleted them, and its owner has left them as they were.
+        """
+        replaced = [path for path in self.entries_by_path if self._find_merged_folder(path) is None]
+        if self._changes.folder != self._changes_folder:
+            return replaced
+        uploaded, deleted = self._uploads.get(self._changes_folder, {}), self._changes.deleted
+        hidden = {
+            path
+            for path in map(os.fsencode, deleted)
+            if path in uploaded
+            and deleted[os.fsdecode(path)] == fingerprint_entry(uploaded[path])
+            and not self._is_superseded(path)
+        }
+        if hidden:  # a folder stays for the files that the owner has put there
+            hidden -= {above for path in uploaded.keys() - hidden for above in _iter_folders_above(path)}
+        topmost = (path for path in hidden if posixpath.dirname(path) not in hidden)
+        return [*replaced, *(f"{self._changes_folder}/{os.fsdecode(path)}" for path in topmost)]
 
     def list_copies(self, mounted: Sequence[str]) -> list[tuple[str, ArchiveFactory]]:
         """Return the archives that restore the results when they are unpacked in turn. The upload must be here."""
-        replaced_paths = self.replaced_paths
         # An uploaded folder comes first, because it may lie above the other paths.
-        parts = [
-            (path, self._list_uncorrected(path))
-            for path in self.entries_by_path
-            if path not in replaced_paths
-        ]
-        parts += ((path, self.entries_by_path[path]) for path in replaced_paths)
+        paths = sorted(
+            self.entries_by_path, key=lambda path: _locate_path(self.allocation, path) not in self._uploads
+        )
         return [
             (path, partial(self._open_archive, path, earlier, batch, mounted))
-            for path, entries in parts
-            for earlier, batch in pairwise([[], *_split_into_archives(entries)])
+            for path in paths
+            for earlier, batch in pairwise([[], *_split_into_archives(self._list_uncorrected(path))])
         ]
 
+    def iter_folder_entries(self) -> Iterator[BundleEntry]:
+        """Yield the results in the folder of `keep_changes`, with their paths in it."""
+        for path, entries in self.entries_by_path.items():
+            if self._find_merged_folder(path) == self._changes_folder:
+                top = self._locate_top(path, self._changes_folder)
+                yield from (entry.copy_to(_join_entry_path(top, entry.path)) for entry in entries)
+
+    def _find_merged_folder(self, path: str) -> str | None:
+        """Return the uploaded folder to which the results of a path are added; None if they replace what is there."""
+        place = _locate_path(self.allocation, path)
+        if any(
+            file.bundle and posixpath.normpath(file.path) == place for file in self.allocation.workload.files
+        ):
+            return place
+        # Without the job's deletions, only a replacement leaves the deleted files out.
+        is_merged = self._changes.folder == self._changes_folder
+        return self._changes_folder if is_merged and is_at_or_below(place, [self._changes_folder]) else None
+
+    def _locate_top(self, path: str, folder: str) -> bytes:
+        return os.fsencode(posixpath.relpath(_locate_path(self.allocation, path), folder))
+
     def _list_uncorrected(self, path: str) -> list[BundleEntry]:
-        """Return the results in an uploaded folder, without the files that its owner has changed or added since."""
-        uploaded = load_uploaded_entries(self.allocation, _locate_path(self.allocation, path))
-        originals = self._read_originals()
+        """Return the results of a path, without those that the owner has changed or deleted since."""
+        if (folder := self._find_merged_folder(path)) is None:
+            return self.entries_by_path[path]
+        top, uploaded = self._locate_top(path, folder), self._uploads.get(folder, {})
 
         def is_corrected(result: BundleEntry) -> bool:
-            if (upload := uploaded.get(result.path)) is None or FOLDER in (upload.type, result.type):
+            below = _join_entry_path(top, result.path)
+            upload, original = uploaded.get(below), self._changes.originals.get(os.fsdecode(below))
+            if is_same_entry(result, upload) or below == ROOT:
                 return False
-            if original := originals.get(os.fsdecode(result.path)):
+            if self._is_superseded(below):
+                return True
+            if upload is None:  # named results also have the files that the job has only got
+                return original == fingerprint_entry(result)
+            if FOLDER in (upload.type, result.type):
+                return False
+            if original:
                 return original != fingerprint_entry(upload)
             return not upload.modified or parse_mtime_ns(upload.modified) > parse_mtime_ns(
                 result.modified or "0"
@@ -124,12 +169,30 @@ class EarlierResults:
 
         return [entry for entry in self.entries_by_path[path] if not is_corrected(entry)]
 
-    def _read_originals(self) -> Mapping[str, object]:
-        with suppress(ValueError, RecursionError):  # another site may have written the file
-            originals = json.loads(self.store.file(self.digest, ORIGINALS_FILE, ORIGINALS_MAX_BYTES) or b"")
-            if isinstance(originals, dict):
-                return originals
-        return {}
+    def _is_superseded(self, path: bytes) -> bool:
+        paths = self._superseded_paths
+        return bool(paths) and not paths.isdisjoint([ROOT, path, *_iter_folders_above(path)])
+
+    @cached_property
+    def _superseded_paths(self) -> frozenset[bytes]:
+        spec = self.allocation.parsed_spec
+        if spec.superseded is None or spec.superseded.version == self._changes.superseded_version:
+            return frozenset()
+        return frozenset(map(unquote_to_bytes, spec.superseded.paths))
+
+    @cached_property
+    def _changes_folder(self) -> str:
+        return posixpath.normpath(self.allocation.parsed_spec.keep_changes)
+
+    @cached_property
+    def _uploads(self) -> dict[str, dict[bytes, BundleEntry]]:
+        """The entries of each uploaded folder that receives results."""
+        folders = set(filter(None, map(self._find_merged_folder, self.entries_by_path)))
+        return {folder: load_uploaded_entries(self.allocation, folder) for folder in folders}
+
+    @cached_property
+    def _changes(self) -> FolderChanges:
+        return FolderChanges.parse(self.store.file(self.digest, ORIGINALS_FILE, ORIGINALS_MAX_BYTES))
 
     def _open_archive(
         self,
@@ -171,6 +234,25 @@ class EarlierResults:
             if self.is_refetchable and isinstance(refusal, MissingChunkError):
                 raise ExecutorError(Cause.START_FAILED, detail, transient=True) from None
             raise ExecutorError(Cause.RESULTS_INCOMPLETE, detail) from None
+
+
+def build_change_filter(allocation: Allocation) -> ChangeFilter:
+    """Return the filter for the changes of the current attempt, which has not stored its results yet."""
+    saved = find_saved_results(allocation) if allocation.resume else None
+    earlier: list[BundleEntry] = []
+    if digest := saved.digest if saved else allocation.checkpoint:
+        with suppress(Refusal):  # then the upload has the files that this attempt has left unchanged
+            earlier += EarlierResults.load(allocation, digest).iter_folder_entries()
+    return ChangeFilter.for_job(allocation, earlier)
+
+
+def _join_entry_path(top: bytes, path: bytes) -> bytes:
+    return posixpath.normpath(top + b"/" + path)
+
+
+def _iter_folders_above(path: bytes) -> Iterator[bytes]:
+    while path := posixpath.dirname(path):
+        yield path
 
 
 def _split_into_archives(entries: Sequence[BundleEntry]) -> Iterator[list[BundleEntry]]:

@@ -25,6 +25,7 @@ from workers.storage.results.archive_import import import_archive
 from workers.storage.results.builder import ResultsBuilder
 from workers.storage.results.changes import ChangeFilter
 from workers.storage.results.held_executions import measure_held_execution
+from workers.storage.results.restoring import build_change_filter
 from workers.storage.results.retention import drop_superseded_versions
 from workers.storage.results.snapshot_folders import get_snapshot_folder
 from workers.storage.results.store import ResultsStore
@@ -109,8 +110,7 @@ def _write_version(
         for position, path in enumerate(paths):
             changes = None
             if position == len(spec.named_results):
-                changes = ChangeFilter.for_job(allocation).without(collector.places)
-                builder.keep_only_changes(position, changes)
+                changes = builder.keep_only_changes(build_change_filter(allocation), collector.places)
                 # A large download beside whole results must not keep the job from continuing.
                 if position and all(collector.places) and not lacking:
                     collector.limit_kind = OmissionKind.SKIPPED
@@ -118,6 +118,10 @@ def _write_version(
             collector.add(executor, allocation.execution_id, path, changes)
             if any(omission.is_loss for omission in collector.omissions[omissions_before:]):
                 lacking.append(collector.places[-1] or path)
+        if all(collector.places[-1:]) and all(
+            omission.kind is OmissionKind.ABSENT for omission in collector.omissions
+        ):
+            builder.confirm_read_whole()
         digest = builder.finish(spec.results).digest if any(collector.places) else ""
     if digest:
         store.make_durable(digest)  # the execution is removed next
@@ -158,7 +162,10 @@ class ResultsCollector:
         for number in range(TRIES):
             try:
                 if changes:
-                    place, chunks = executor.open_changes(execution_id, changes.folder, changes.is_skipped)
+                    place, chunks, unchanged = executor.open_changes(
+                        execution_id, changes.folder, changes.is_skipped
+                    )
+                    self._builder.note_present(os.fsencode(f"{position}/{below}") for below in unchanged)
                 else:
                     place, chunks = executor.open_archive(execution_id, path)
                 self._builder.withhold(position, place, self._withheld)

@@ -81,6 +81,7 @@ class SnapshotBuilder:
                 self._changing[scanned["path"]] = FileSighting(self._now)
             elif kind == UNCHANGED:
                 self._signatures.append(scanned["signature"])
+                self.bundle.note_present([path])
                 if path in self._earlier:  # otherwise it is no result
                     self._add_entry(self._earlier[path])
             elif kind == LINK:
@@ -176,6 +177,8 @@ class SnapshotBuilder:
         if self._changing or lacks_path:
             for entry in self._earlier.values():
                 self.bundle.add_entry(entry)
+        else:
+            self.bundle.confirm_read_whole()
         digest = self.bundle.finish(paths).digest
         require_results_size(self.bundle.measure_files())
         return Snapshot(digest, self._signatures, self._changing)

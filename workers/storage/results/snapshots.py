@@ -42,7 +42,7 @@ from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.storage.browse.scanner import ScanRequest, compute_signature
 from workers.storage.files.store import BundleStore, MissingChunkError, open_atomic_file
 from workers.storage.results.builder import ResultsBuilder
-from workers.storage.results.changes import ChangeFilter
+from workers.storage.results.restoring import build_change_filter
 from workers.storage.results.snapshot_builder import LINE_MAX_BYTES, Snapshot, SnapshotBuilder
 from workers.storage.results.snapshot_folders import (
     get_snapshot_folder,
@@ -167,7 +167,7 @@ def _scan_execution(allocation: Allocation, builder: SnapshotBuilder, signatures
     spec = allocation.parsed_spec
     request = ScanRequest(paths=list(spec.results), signatures=signatures, settle_s=NUMBERS.results_settle_s)
     if spec.keep_changes:
-        changes = ChangeFilter.for_job(allocation)
+        changes = build_change_filter(allocation)
         request["skipped"] = [f"{len(spec.named_results)}/{os.fsdecode(path)}" for path in changes.skipped]
         if not signatures:  # later scans have those of the scan before
             request["signatures"] = [
@@ -180,8 +180,7 @@ def _scan_execution(allocation: Allocation, builder: SnapshotBuilder, signatures
         with open_chunk_stream(_read_stdout(terminal)) as output:
             header = json.loads(output.readline(LINE_MAX_BYTES))
             if spec.keep_changes:
-                named_places = header.get("places", ())[:-1]
-                builder.bundle.keep_only_changes(len(spec.named_results), changes.without(named_places))
+                builder.bundle.keep_only_changes(changes, header.get("places", ())[:-1])
             builder.add_scan(output)
         exit_code = terminal.wait()
     # A job that was killed meanwhile may have left half a file, which nobody changes any more.

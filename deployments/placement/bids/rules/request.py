@@ -52,7 +52,7 @@ RESOURCE_LIMITS = "resource_limits"
 BUNDLES = "bundles"
 SECRETS, KEYS = "secrets", "keys"
 BUILD_SECRETS = "build_secrets"
-RESULTS, KEEP_CHANGES = "results", "keep_changes"
+RESULTS, KEEP_CHANGES, SUPERSEDED = "results", "keep_changes", "superseded"
 DOWNLOADS = "downloads"
 STANDBY = "standby"
 WAIT_FOR = "wait_for"
@@ -78,7 +78,7 @@ FEATURES: Final = WORKLOAD_FEATURES | {
         KEYS,
     ),
     *(RESULTS, DOWNLOADS, BUILD_SECRETS, STANDBY, WAIT_FOR, MOUNT_OPTIONS, EGRESS, PRIVATE_NETWORK, GROUP),
-    *(DATASETS, FETCH_IMAGE, EGRESS_INTERNET, GPU_MINIMUMS, CHECKPOINT, KEEP_CHANGES),
+    *(DATASETS, FETCH_IMAGE, EGRESS_INTERNET, GPU_MINIMUMS, CHECKPOINT, KEEP_CHANGES, SUPERSEDED),
 }
 
 
@@ -433,6 +433,8 @@ def _iter_features(spec: NodeSpec, allocations: Iterable[AllocationSpec]) -> Ite
             yield RESULTS
         if allocation.keep_changes:
             yield KEEP_CHANGES
+        if allocation.superseded:
+            yield SUPERSEDED
         if any(LIMIT in details for details in allocation.resources.without_free_disk().details.values()):
             yield RESOURCE_LIMITS
         if allocation.healthcheck is not None and allocation.healthcheck.on_unhealthy == KEEP:

@@ -22,6 +22,7 @@ from deployments.spec.ensemble.fields.reader import (
 from deployments.spec.ensemble.fields.records import FieldType, Spec, declare_field
 from deployments.spec.ensemble.fields.resources import SCHEMA as RESOURCES
 from deployments.spec.ensemble.fields.resources import ResourceSpec, read_resources
+from deployments.spec.ensemble.fields.superseded import SupersededSpec
 from deployments.spec.ensemble.fields.updates import START_FIRST, RollbackSpec, UpdateSpec
 from deployments.spec.ensemble.fields.volumes import VolumeSpec, iter_required_folders, read_volumes
 from deployments.spec.ensemble.names import HOST_NAME, LABEL, SECRET, is_host_name
@@ -219,6 +220,10 @@ class AllocationSpec(Spec):
     keep_changes: str = declare_field(
         field_types.text(),
         "an absolute folder: the files that the allocation creates or changes in it are results, too",
+    )
+    superseded: SupersededSpec | None = declare_field(
+        field_types.nested_record(SupersededSpec),
+        "set by `run`: the paths at which a continued job gets its upload, and not its earlier results",
     )
     fresh_results: bool = declare_field(
         field_types.flag(), "task: every attempt starts without the results of the earlier ones"

@@ -52,6 +52,9 @@ class ManifestQuerySerializer(serializers.Serializer[None]):
     copy = serializers.BooleanField(
         default=False, help_text="The site's copy, while the job's machine is off."
     )
+    deleted = serializers.BooleanField(
+        default=False, help_text="After the header, also list the uploaded paths that the job has deleted."
+    )
 
 
 class ChunksQuerySerializer(serializers.Serializer[None]):
@@ -109,7 +112,8 @@ class IncrementalResultsMixin:
         else:
             wait_for_recent_results(allocation)
             reader = require_final_results(allocation)
-        lines = iter_manifest_lines(reader, resolve_results_path(reader, query["path"]))
+        top = resolve_results_path(reader, query["path"])
+        lines = iter_manifest_lines(reader, top, with_deletions=query["deleted"])
         return build_checked_stream(allocation, get_caller_identity(request), lines, "application/x-ndjson")
 
     @extend_schema(

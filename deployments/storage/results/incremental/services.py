@@ -11,27 +11,36 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation
 from deployments.spec.formats.entries import FILE, ROOT, BundleEntry
-from deployments.spec.formats.results_manifest import ManifestEntry, ManifestHeader
+from deployments.spec.formats.results_manifest import ManifestEntry, ManifestHeader, format_deletion_line
 from deployments.storage.files.services import get_results_source, locate_job_bundle_store
 from deployments.storage.results.reader import ResultsReader
 from deployments.storage.results.versions import list_job_versions
 
 
-def iter_manifest_lines(reader: ResultsReader, top: bytes) -> Iterator[bytes]:
+def iter_manifest_lines(
+    reader: ResultsReader, top: bytes, *, with_deletions: bool = False
+) -> Iterator[bytes]:
     """Return the lines of the manifest for a name that the reader has resolved."""
     version, uploaded = reader.version, _find_uploaded_names(reader, top)
+    deleted = (
+        [name for name in reader.deleted_names if name != top and _is_within(name, top)]
+        if with_deletions
+        else []
+    )
     header = ManifestHeader(
         version.digest,
         version.attempt,
         f"/{os.fsdecode(top)}",
         len(reader.list_names(top)),
         knows_upload=uploaded is not None,
+        deleted=len(deleted),
     )
     lines = (
         ManifestEntry(entry, _join_name(top, entry.path) in uploaded if uploaded else False).to_json_line()
         for entry in reader.iter_entries(top)
     )
-    return chain([header.to_json_line()], lines)
+    deletions = (format_deletion_line(name.removeprefix(top).lstrip(b"/")) for name in deleted)
+    return chain([header.to_json_line()], deletions, lines)
 
 
 def _find_uploaded_names(reader: ResultsReader, top: bytes) -> set[bytes] | None:

@@ -14,7 +14,12 @@ from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.archives import open_chunk_stream
 from deployments.spec.formats.bundle import compute_chunk_digest, split_into_lines
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, InvalidBundleError
-from deployments.spec.formats.results_manifest import ManifestEntry, ManifestHeader, parse_manifest_entries
+from deployments.spec.formats.results_manifest import (
+    ManifestEntry,
+    ManifestHeader,
+    parse_deletion_line,
+    parse_manifest_entries,
+)
 from dmsweb.client.session import SiteSession
 from workers.storage.browse.unpacker import ENTRIES_MAX
 
@@ -26,6 +31,7 @@ class RemoteManifest:
     session: SiteSession
     allocation_id: str
     header: ManifestHeader
+    deleted: Sequence[str]
     _file: IO[bytes]
 
     @classmethod
@@ -37,11 +43,12 @@ class RemoteManifest:
             with session.client.open_transfer(resource, params=query) as response:
                 lines = split_into_lines(_iter_body(response))
                 header = ManifestHeader.parse(next(lines, b""))
+                deleted = list(map(parse_deletion_line, islice(lines, min(header.deleted, ENTRIES_MAX))))
                 file.writelines(line + b"\n" for line in islice(lines, ENTRIES_MAX + 1))
         except BaseException:
             file.close()
             raise
-        return cls(session, allocation_id, header, file)
+        return cls(session, allocation_id, header, deleted, file)
 
     def close(self) -> None:
         self._file.close()

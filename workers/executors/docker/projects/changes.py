@@ -32,8 +32,11 @@ OpenArchive = Callable[[str], Generator[bytes]]
 
 def open_changes_archive(
     folder: ProjectFolder, name: str, is_skipped: Callable[[str], bool], open_archive: OpenArchive
-) -> Generator[bytes] | None:
-    """Return a tar archive of the changes, with `name` at its top. None if the engine has to read everything."""
+) -> tuple[Generator[bytes], list[str]] | None:
+    """Return a tar archive of the changes, with `name` at its top, and the uploaded paths that remain without any.
+
+    Return None if the engine has to read everything.
+    """
     try:
         comparison = folder.compare()
         if TOP in comparison.changed:
@@ -46,7 +49,8 @@ def open_changes_archive(
     if len(closed) > ENGINE_READS_MAX or TOP in closed or not all(map(str.isprintable, closed)):
         return None
     uid, gid = comparison.stamps.user
-    return _stream_changes(folder, name, changes, (uid, gid), open_archive)
+    unchanged = [*comparison.unchanged, *comparison.folders]
+    return _stream_changes(folder, name, changes, (uid, gid), open_archive), unchanged
 
 
 def _list_changes(

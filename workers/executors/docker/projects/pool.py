@@ -194,8 +194,8 @@ class ProjectPool:
 
     def open_changes(
         self, container: Container, path: str, is_skipped: Callable[[bytes], bool]
-    ) -> Generator[bytes] | None:
-        """Return an archive of what a job has changed below a path. None if the engine has to read everything."""
+    ) -> tuple[Generator[bytes], list[str]] | None:
+        """Do as `open_changes_archive` for a path of a container. None if the engine has to read everything."""
         folder, target = self._find_mounted_folder(container)
         # While a job runs, it could replace a folder with a link to any place of the machine.
         if folder is None or target != path or container["State"].get("Status") not in ("exited", "created"):
