@@ -1,10 +1,14 @@
-"""A site of release 0.6 pools with today's in both roles."""
+"""A site of the last release pools with today's in both roles, and one of 0.6 says what it lacks."""
 
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
+from docker import DockerClient
 
+from tests.support.engine import connect_to_engine
+from tests.support.folders import write_files
 from tests.support.multisite.deployments import deploy, shut_down, write_ensemble
 from tests.support.multisite.services import list_containers
 from tests.support.multisite.updates import (
@@ -14,12 +18,14 @@ from tests.support.multisite.updates import (
     make_versioned_service,
     wait_until_settled,
 )
-from tests.support.releases import V0_6, get_release_source
+from tests.support.python_jobs import PYTHON
+from tests.support.releases import V0_6, V0_7, get_release_source
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, create_testbed
 
 pytestmark = [pytest.mark.xdist_group("two releases"), pytest.mark.timeout(600)]
 IMAGE = "dms.local/base:1"
+TRAIN = "import sys; open('steps', 'a').write('{0};'); print('has', open('steps').read()); sys.exit({0})"
 
 
 def run_on(owner: BedSite, lender: BedSite, *arguments: str) -> tuple[int, str]:
@@ -41,11 +47,11 @@ def run_on(owner: BedSite, lender: BedSite, *arguments: str) -> tuple[int, str]:
     return result.returncode, result.stdout + result.stderr
 
 
-class TestRelease06:
+class TestLastRelease:
     @pytest.fixture(scope="class")
     @classmethod
     def bed(cls) -> Iterator[Bed]:
-        with create_testbed("--nodes", "2", "--release", f"{get_release_source(V0_6)}:1") as running:
+        with create_testbed("--nodes", "2", "--release", f"{get_release_source(V0_7)}:1") as running:
             yield running
 
     @pytest.mark.parametrize("order", [1, -1], ids=["lends", "borrows"])
@@ -70,6 +76,30 @@ class TestRelease06:
         assert {name for name, ids in list_containers(bed, key).items() if ids == before[name]} == {"b", "c"}
         shut_down(owner, key)
         wait_for(lambda: not list_ledger_lines(lender), what="an empty ledger", timeout_s=60)
+
+    @pytest.mark.parametrize("order", [1, -1], ids=["lends", "borrows"])
+    def test_script_continues_and_sees_its_earlier_results(
+        self, bed: Bed, tmp_path: Path, order: int
+    ) -> None:
+        owner, lender = bed.sites[::order]
+        with closing(connect_to_engine()) as engine, closing(DockerClient(lender.docker)) as lent_engine:
+            (image,) = lent_engine.images.load(engine.images.get(PYTHON.build()).save())
+            image.tag(PYTHON.official)
+        lender.cli("machines", "allow", "images", PYTHON.official)
+
+        for exit_code, steps in ((3, "3;"), (0, "3;0;"), (0, "3;0;0;")):
+            write_files(tmp_path, {"train.py": TRAIN.format(exit_code)})
+            run = owner.cli("run", "--yes", "--on", lender.name, "train.py", folder=tmp_path, check=False)
+            assert (run.returncode, run.stdout) == (exit_code, f"has {steps}\n"), run.stderr
+            assert (tmp_path / "steps").read_text() == steps
+
+
+class TestRelease06:
+    @pytest.fixture(scope="class")
+    @classmethod
+    def bed(cls) -> Iterator[Bed]:
+        with create_testbed("--nodes", "2", "--release", f"{get_release_source(V0_6)}:1") as running:
+            yield running
 
     def test_lender_declines_a_script(self, bed: Bed, tmp_path: Path) -> None:
         owner, lender = bed.sites

@@ -22,7 +22,7 @@ from tests.support.multisite.services import (
     pin_to,
     wait_for_statuses,
 )
-from tests.support.releases import V0_2, V0_3, V0_4, V0_5, V0_6, get_release_source
+from tests.support.releases import V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, get_release_source
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, create_testbed
 
@@ -89,7 +89,8 @@ class Work:
 
 
 @pytest.mark.parametrize(
-    "release", [V0_6, *(pytest.param(commit, marks=pytest.mark.soak) for commit in (V0_5, V0_4, V0_3, V0_2))]
+    "release",
+    [V0_7, *(pytest.param(commit, marks=pytest.mark.soak) for commit in (V0_6, V0_5, V0_4, V0_3, V0_2))],
 )
 def test_work_in_both_roles_outlives_the_upgrade_of_each_site(release: str, tmp_path: Path) -> None:
     with create_testbed("--nodes", "3", "--release", f"{get_release_source(release)}:2") as bed:
@@ -102,14 +103,14 @@ def test_work_in_both_roles_outlives_the_upgrade_of_each_site(release: str, tmp_
             for here, there in ((one, two), (two, one))
         ]
         # A site before 0.6 is refused, so nothing can be asked of it between the two upgrades.
-        for upgraded in ([one], [two]) if release == V0_6 else ([one, two],):
+        for upgraded in ([one], [two]) if release in (V0_6, V0_7) else ([one, two],):
             before = [work.picture() for work in works]
             bed.upgrade(*upgraded)
             assert [work.picture() for work in works] == before
             for work in works:
                 assert "far started" in work.here.cli("show", work.ended).stdout
                 work.use()
-            while short:  # with 0.6, while one site still runs it
+            while short:  # from 0.6 on, while one site still runs it
                 here, key = short.pop()
                 shut_down(here, key)
                 assert get_container_sites(bed, key) == {}

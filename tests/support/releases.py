@@ -9,6 +9,7 @@ from tests.support.home import HOME
 from tests.support.require import require
 
 V0_1, V0_2, V0_3, V0_4, V0_5, V0_6 = "8546801", "5627d4a", "6d82045", "037e08d", "618cb864", "07615f2f"
+V0_7 = "0ec8b6f40"
 
 
 def get_release_kit(release: str) -> Path:
