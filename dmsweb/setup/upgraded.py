@@ -23,7 +23,17 @@ from capabilities.rules.refusal import Refusal
 from capabilities.selectors import get_site_context
 from deployments.lifecycle.version.pending_work import list_pending_work
 from deployments.lifecycle.version.selectors import find_readable_ensemble
-from deployments.models import Allocation, Deployment, Job, Schedule, Secret, Sharing, Transfer, WebAddress
+from deployments.models import (
+    Allocation,
+    Deployment,
+    Job,
+    Schedule,
+    Secret,
+    Sharing,
+    Transfer,
+    Version,
+    WebAddress,
+)
 from deployments.placement.bids.services.rounds import REQUEST
 from deployments.placement.consent.rules import Machines
 from deployments.placement.consent.selectors import resolve_allowed_sites
@@ -56,6 +66,7 @@ FIRST_MISSING_MIGRATION: Final = {
     "0.4": "0069_release_0_5",
     "0.5": "0071_release_0_6",
     "0.6": "0074_progress_timeout",
+    "0.7": "0092_release_0_8",
 }
 SUPPLIES: Final = (
     "DMS_OPEN_CONNECTIONS_MAX",
@@ -178,7 +189,14 @@ def _list_work_without_external_volumes(_: datetime) -> Iterable[str]:
     )
 
 
+def _has_run_scripts(upgraded_at: datetime) -> bool:
+    own = Version.objects.filter(deployment__job__isnull=True, created_at__lt=upgraded_at)
+    ensembles = own.values_list("ensemble", flat=True).iterator()
+    return any('"python": {' in json.dumps(ensemble) for ensemble in ensembles)
+
+
 SIGNS: Final[Mapping[str, Sign]] = {
+    "scripts": _has_run_scripts,
     "passkeys": lambda at: Authenticator.objects.filter(type="webauthn", created_at__lt=at).exists(),
     "guest_ports": _list_guests_with_open_ports,
     "guest_images": _list_unoffered_guest_images,

@@ -14,6 +14,7 @@ from devtools.references.upgrade import insert_upgrade_steps
 from dmsweb.home import Home
 from dmsweb.launch.doctor.upgrade import check_upgrade_steps, load_upgrade_steps
 from dmsweb.setup.upgraded import FIRST, FIRST_MISSING_MIGRATION, SHOWN_FOR, SIGNS, record_upgrade_steps
+from node.models import Node
 from tests.support.deployments import factories
 from tests.support.require import ROOT
 
@@ -94,6 +95,22 @@ def test_the_steps_of_earlier_releases_do_not_apply(home: Home) -> None:
     (summary,) = told(home)
     assert summary.startswith("from release 0.3 on ")
     assert summary.endswith(f"{ROOT}/CHANGELOG.md)")
+
+
+def test_site_of_0_7_learns_that_results_travel_if_it_has_run_a_script(home: Home) -> None:
+    upgrade(FIRST_MISSING_MIGRATION["0.7"])
+    assert "earlier runs" not in str(told(home))
+
+    execution = {"type": "docker", "image": "python:3.12", "cmd": ["python"], "python": {"project": "/work"}}
+    document = factories.make_ensemble(
+        {"a": factories.make_allocation(executor="docker", execution=execution)}
+    )
+    factories.submit_ensemble(Node.objects.get(), factories.make_owner(), document)
+    upgrade(FIRST_MISSING_MIGRATION["0.7"])
+
+    summary, *steps = told(home)
+    assert summary.startswith("from release 0.7 on ")
+    assert "you have scripts that rely on starting without the files of their earlier runs" in steps
 
 
 def test_upgrade_steps_are_hidden_after_a_while(home: Home) -> None:
