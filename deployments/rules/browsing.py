@@ -13,7 +13,10 @@ SshWork = Literal["sftp", "agent"]
 FOR_SSH: Final = frozenset(get_args(SshWork))
 # The search for files by name in a running allocation.
 SearchWork = Literal["find"]
-Act = Literal["", FileWork, SshWork, SearchWork]
+# The note to a running job that its next stop is a person's Ctrl-C. It takes the same way to the job's machine.
+Interrupting = Literal["interrupt"]
+INTERRUPT: Final = "interrupt"
+Act = Literal["", FileWork, SshWork, SearchWork, Interrupting]
 # The work at the two ends of a transfer. Its path is the volume, or SEED for the record of its first files.
 CopyWork = Literal["send", "receive"]
 COPYING: Final = frozenset(get_args(CopyWork))
@@ -40,6 +43,7 @@ ACTION_LABELS: Final = {
     "download": "sync from",
     "sftp": "sftp in",
     "agent": "SSH agent in",
+    INTERRUPT: "Ctrl-C in",
     PAUSE: "pause for a backup of",
 }
 PATH_MAX: Final = 4_096

@@ -16,6 +16,7 @@ from deployments.spec.ensemble.text.shorthand import (
     parse_volume_shorthand,
 )
 from deployments.spec.ensemble.workload.python import PYTHON, PythonEnvironment
+from deployments.spec.formats.input_report import REPORT_VARIABLE
 from dmsweb.client.files.repository import RepositoryUpload
 from dmsweb.client.files.selection.upload import SelectedUpload, UploadOptions
 from dmsweb.client.files.upload import upload_or_fetch_folder
@@ -103,6 +104,8 @@ class SingleTask:
         environment = [validate_env_option(text) for text in self.environment]
         if not self.sleep_after:
             environment = add_job_variables(environment)
+        if self.stdin:
+            environment.append(f"{REPORT_VARIABLE}=1")
         if environment:
             execution["environment"] = environment
         allocation: dict[str, Any] = {

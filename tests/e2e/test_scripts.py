@@ -1,7 +1,9 @@
 """`run train.py` on a real site: attached, in a grid, after another job, on a schedule, and from Python."""
 
 import os
+import signal
 import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -52,6 +54,59 @@ def test_script_runs_through_a_link_in_the_path_and_keeps_its_versions(site: Sit
 
     assert (project / "out/result").read_text() == "1.0 - --help"
     assert " with alpha 1.0" in site.cli("show", "first").stdout
+
+
+def press_ctrl_c(command: list[str], site: Site) -> tuple[int, str]:
+    """Return the exit code and the output of a command that is interrupted after its first line."""
+    with subprocess.Popen(
+        command,
+        env={**os.environ, "DMS_HOME": str(site.home)},
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        text=True,
+        preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
+    ) as process:
+        first_line = process.stdout.readline()
+        process.send_signal(signal.SIGINT)
+        output = first_line + process.stdout.read()
+    return process.returncode, output
+
+
+def test_ctrl_c_reaches_the_script_as_locally_and_its_files_come_back(site: Site, project: Path) -> None:
+    script = """import signal, sys, time
+for name in "SIGTERM", "SIGINT":
+    signal.signal(signal.Signals[name], lambda number, _: sys.exit(print("got", number)))
+try:
+    print("ready", flush=True)
+    for _ in range(600):  # a signal just before a sleep does not end it
+        time.sleep(0.05)
+    print("not interrupted")
+finally:
+    open("checkpoint", "w").write("saved")
+"""
+    write_files(project, {"train.py": script})
+
+    code, output = press_ctrl_c([str(ROOT / "dms"), "run", "--name", "interrupted", "train.py"], site)
+
+    assert (code, (project / "checkpoint").read_text()) == (130, "saved")
+    assert site.json("show", "interrupted")["outcome"] == "stopped"
+    assert output == press_ctrl_c([sys.executable, "train.py"], site)[1] == "ready\ngot 2\n"
+
+
+def test_script_leaves_the_input_that_it_does_not_read(site: Site, project: Path) -> None:
+    write_files(project, {"read.py": "import os; print(os.read(0, 2))", "seeds": "1\n2\n3\n"})
+
+    def run_shell(line: str, *runner: str) -> subprocess.CompletedProcess[str]:
+        environment = {**os.environ, "DMS_HOME": str(site.home)}
+        return subprocess.run(
+            ["sh", "-c", line, "sh", *runner], env=environment, capture_output=True, text=True
+        )
+
+    line = '{ read first; "$@" read.py; cat; } < seeds'
+    from_file = run_shell(line, str(ROOT / "dms"), "run")
+    assert from_file.stdout == run_shell(line, sys.executable).stdout == "b'2\\n'\n3\n"
+    assert "dropped" not in from_file.stderr and "\x1b" not in from_file.stderr
+    assert "dropped 4 bytes" in run_shell('cat seeds | "$@" read.py', str(ROOT / "dms"), "run").stderr
 
 
 def test_failures_say_what_to_do(site: Site, project: Path) -> None:

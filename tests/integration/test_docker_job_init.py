@@ -1,9 +1,13 @@
 """The first process of a job passes a stop on to the whole job, and is invisible otherwise."""
 
+import os
 import shutil
+import signal
+import subprocess
 import tarfile
 import uuid
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -12,6 +16,8 @@ import pytest
 from docker import DockerClient
 
 from deployments.access.worker_interfaces import ExecCommand
+from deployments.rules.browsing import INTERRUPT
+from deployments.spec.formats.input_report import REPORT_VARIABLE, format_input_report
 from deployments.storage.secret.rules.masking import SecretMasks
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support.engine import skip_on_podman
@@ -43,6 +49,27 @@ while workers:
     if status:
         kill_workers()
 """
+IN_PYTHON = """import atexit, time
+atexit.register(print, "atexit")
+try:
+    print("ready", flush=True)
+    for _ in range(600):  # a signal just before a sleep does not end it
+        time.sleep(0.05)
+    print("not interrupted")
+finally:
+    time.sleep(0.3)
+    print("finally")
+"""
+WITH_WORKER = f"""import os, time
+if not os.fork():
+    exec({IN_PYTHON!r})
+try:
+    for _ in range(600):  # a signal just before a sleep does not end it
+        time.sleep(0.05)
+finally:
+    os.wait()
+    print("parent")
+"""
 DESCRIBE = (
     "grep -E '^Sig(Blk|Ign)' /proc/self/status; ls /proc/self/fd; env | grep -v HOSTNAME | sort; id; pwd"
 )
@@ -52,6 +79,25 @@ def start_training(rig: Rig, *command: str, **changes: Any) -> str:
     execution_id = rig.start(*command, **changes)
     wait_for(lambda: "ready" in rig.text(execution_id), "the training")
     return execution_id
+
+
+def interrupt_job(rig: Rig, job: str) -> None:
+    rig.docker.open_terminal(job, ExecCommand(files=INTERRUPT)).close()
+    assert rig.docker.stop(job, 20).cause is Cause.STOPPED
+
+
+def interrupt_locally(command: list[str]) -> str:
+    """Return what a command prints if a terminal gets Ctrl-C after its first line."""
+    with subprocess.Popen(
+        command,
+        stdout=subprocess.PIPE,
+        text=True,
+        start_new_session=True,
+        preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
+    ) as process:
+        first_line = process.stdout.readline()
+        os.killpg(process.pid, signal.SIGINT)
+        return first_line + process.stdout.read()
 
 
 def inspect_container(rig: Rig, client: DockerClient) -> dict[str, Any]:
@@ -176,6 +222,63 @@ def test_workers_of_a_launcher_save_before_it_can_kill_them(
     wait_for(lambda: "other" in rig.text(job), "the second worker")
     assert rig.docker.stop(job, 20).exit_code != 137
     assert "saved" in rig.text(job)
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        pytest.param(["python3", "-c", IN_PYTHON], id="script"),
+        pytest.param(["python3", "-c", WITH_WORKER], id="worker"),
+        pytest.param(["sh", "-c", 'python3 -c "$0"; echo next', IN_PYTHON], id="shell"),
+        pytest.param(
+            ["sh", "-c", """trap 'echo trap; exit' INT; python3 -c "$0"; :""", IN_PYTHON], id="trap"
+        ),
+    ],
+)
+@pytest.mark.any_engine
+def test_ctrl_c_has_the_same_effect_as_in_a_terminal(rig: Rig, command: list[str]) -> None:
+    job = start_training(rig, *command, params={"image": WITH_PYTHON}, stop_timeout_s=60)
+    interrupt_job(rig, job)
+    assert rig.text(job, "stdout") == interrupt_locally(command) != "ready\n"
+
+
+@pytest.mark.parametrize(
+    ("script", "training", "words"),
+    [
+        pytest.param('sh -c "$0"; echo next', ON_TERM, "ready saved", id="only SIGTERM"),
+        pytest.param('python3 -c "$0" | cat', IN_PYTHON, "ready finally atexit", id="pipeline"),
+        pytest.param('exec torchrun "$0"', TRAINING.format(signal="INT"), "ready saved", id="launcher"),
+        pytest.param(
+            'trap : INT; sh -c "echo ready; exec sleep 600"; sh -c "$0"',
+            ON_TERM,
+            "ready ready saved",
+            id="next",
+        ),
+    ],
+)
+@pytest.mark.any_engine
+def test_training_saves_after_ctrl_c(rig: Rig, script: str, training: str, words: str) -> None:
+    params = {"image": WITH_PYTHON, "files": [{"path": "/bin/torchrun", "content": LAUNCHER, "mode": "755"}]}
+    job = start_training(rig, "sh", "-c", script, training, params=params, stop_timeout_s=4)
+    interrupt_job(rig, job)
+    assert rig.text(job, "stdout").split() == words.split()
+
+
+@pytest.mark.parametrize("size", [0, 5, 300_000])
+def test_job_reports_how_much_input_its_command_has_read(rig: Rig, size: int) -> None:
+    script = f"""import os, select, sys
+select.select([0], [], [])
+print(len(sys.stdin.buffer.raw.read({size}) if {size} < 10 else sys.stdin.buffer.read()), *os.environ)
+"""
+    params = {"image": WITH_PYTHON, "stdin_once": True, "environment": [f"{REPORT_VARIABLE}=1"]}
+    job = rig.start("python3", "-c", script, params=params)
+    with closing(rig.docker.open_terminal(job, ExecCommand(attach=True))) as session:
+        session.write(bytes(300_000))
+        session.close_input()
+        assert rig.ended(job).exit_code == 0
+    count, *variables = rig.text(job, "stdout").split()
+    assert (int(count), rig.text(job, "stderr")) == (size, format_input_report(size).decode())
+    assert REPORT_VARIABLE not in variables
 
 
 @pytest.mark.parametrize(

@@ -116,6 +116,9 @@ class _Handler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:  # noqa: N802
         self.rfile.read(int(self.headers["Content-Length"]))
         self.server.calls.append(name := self.path.rpartition("/")[2])
+        if name == "exec":  # an earlier release knows no interrupt
+            self._send_json({"type": "urn:dms:problem:invalid_request", "detail": "Files"}, 400)
+            return
         if name == "shutdown" and not self.server.offline:
             self.server.end("stopped", 143)
         self._send_json({"EnsembleID": JOB_ID, "Ask": ""})

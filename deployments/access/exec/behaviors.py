@@ -21,7 +21,7 @@ from deployments.operations.run.rules import RUN
 from deployments.operations.shell.opening import is_open_to_shell, open_job_shell
 from deployments.operations.sleep.services import wake_and_require_running
 from deployments.rules import states
-from deployments.rules.browsing import CHANGING, FOR_SSH, READING
+from deployments.rules.browsing import CHANGING, FOR_SSH, INTERRUPT, READING
 from deployments.rules.sharing import Level
 from deployments.selectors import deployment_get, get_allocation
 from deployments.storage.results.copies import find_offline_results
@@ -91,7 +91,7 @@ def allocation_exec(call: Call, request: ExecRequest) -> ExecResponse:
 
 
 def _only_reads_files(command: ExecCommand) -> bool:
-    return bool(command.files) and command.files not in CHANGING
+    return bool(command.files) and command.files not in {*CHANGING, INTERRUPT}
 
 
 class ConnectRequest(PortNamed):
@@ -207,6 +207,8 @@ def issue_exec_ticket(
     """Issue the ticket for a command inside a running allocation. `socket_path` is the path of the WebSocket."""
     if worker_interfaces.WORKER_INTERFACES.terminals is None:
         raise Refusal("exec_unavailable", "this process cannot run commands inside services", status=503)
+    if command.files == INTERRUPT and not allocation.abilities.adds_job_init:
+        raise Refusal("exec_failed", "only a job in a container can be interrupted", status=409)
     reads = _only_reads_files(command)
     if allocation.status != Allocation.Status.RUNNING and not (
         reads and allocation.status in states.ALLOCATION_TERMINAL

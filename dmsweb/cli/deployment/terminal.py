@@ -15,7 +15,7 @@ import termios
 import threading
 import time
 import tty
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from websockets.asyncio.client import connect
@@ -153,14 +153,13 @@ class ExecClient:
 
         Nothing is read before the command has started: input that was read for a session that fails would be lost.
         """
-        handle = 0
         with self.taken:
             while not self.started and not self.ended:
                 self.taken.wait()
         if self.ended:
             return
         try:
-            while chunk := os.read(handle, CHUNK_BYTES):
+            while chunk := self._read_chunk():
                 with self.taken:
                     while self.unconfirmed + len(chunk) > self.window and not self.ended:
                         self.taken.wait()
@@ -177,6 +176,9 @@ class ExecClient:
                 asyncio.run_coroutine_threadsafe(
                     self._send_control_message({"eof": True}), self.loop
                 ).result()
+
+    def _read_chunk(self) -> bytes:
+        return os.read(0, CHUNK_BYTES)
 
     async def _send_control_message(self, message: dict[str, Any]) -> None:
         with contextlib.suppress(ConnectionClosed):
@@ -215,6 +217,13 @@ class ExecClient:
 
 class InputOnlyExecClient(ExecClient):
     """Sends only input, to the command of the allocation itself, from another thread than the main one."""
+
+    def __init__(self, session: Session, read_input: Callable[[int], bytes]) -> None:
+        super().__init__(session, has_tty=False)
+        self._read = read_input
+
+    def _read_chunk(self) -> bytes:
+        return self._read(CHUNK_BYTES)
 
     def _handle_signals(self) -> None:
         """Leave signals to the main thread."""

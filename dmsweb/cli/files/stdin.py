@@ -44,14 +44,58 @@ def is_input_ready(handle: int = 0, within_s: float = 0.0) -> bool:
     return bool(poll.poll(within_s * 1000))
 
 
-class StdinFeeder:
-    """Sends standard input to an allocation, in a thread. `problem` says what kept it from arriving completely."""
+class SharedInput:
+    """A standard input that later commands may read on, as in a shell's loop. Reading does not move a file's offset."""
 
-    def __init__(self, session: Session, deployment: str) -> None:
+    def __init__(self, handle: int = 0) -> None:
+        self._handle = handle
+        is_file = stat.S_ISREG(os.fstat(handle).st_mode)
+        self._start = os.lseek(handle, 0, os.SEEK_CUR) if is_file else None
+        self._taken_bytes = 0
+        self._is_released = False
+        self._lock = threading.Lock()
+
+    def read(self, size: int) -> bytes:
+        """Return the next chunk; nothing at the end, or after the release."""
+        while not (self._is_released or is_input_ready(self._handle, within_s=RETRY_S)):
+            continue
+        with self._lock:
+            if self._is_released:
+                return b""
+            if self._start is None:
+                chunk = os.read(self._handle, size)
+            else:
+                chunk = os.pread(self._handle, size, self._start + self._taken_bytes)
+            self._taken_bytes += len(chunk)
+        return chunk
+
+    def release(self, read_bytes: int | None) -> int:
+        """Leave a file behind the bytes that the command has read, if known. Return how many a pipe has lost."""
+        self._is_released = True
+        # Another reader of the pipe may have taken the bytes for which a read now waits.
+        if self._lock.acquire(timeout=RETRY_S):
+            self._lock.release()
+        used_bytes = min(read_bytes or 0, self._taken_bytes)
+        if self._start is None:
+            return self._taken_bytes - used_bytes
+        if used_bytes:
+            os.lseek(self._handle, self._start + used_bytes, os.SEEK_SET)
+        return 0
+
+
+class StdinFeeder:
+    """Sends standard input to an allocation, in a thread. `problem` says what kept it from arriving completely.
+
+    With `expects_report`, the job was asked to say how much its command reads.
+    """
+
+    def __init__(self, session: Session, deployment: str, *, expects_report: bool) -> None:
         self.problem: Refusal | None = None
         self.has_attached = False
         self._session = session
         self._deployment = deployment
+        self._expects_report = expects_report
+        self._input = SharedInput()
         self._finished = threading.Event()
         self._thread: threading.Thread | None = None
 
@@ -66,9 +110,17 @@ class StdinFeeder:
             self._thread = threading.Thread(target=self._feed, name="stdin", daemon=True)
             self._thread.start()
 
-    def finish(self) -> None:
-        """Stop, because the allocation has ended."""
+    def finish(self, read_bytes: int | None) -> str:
+        """Stop, because the command has ended after reading so much. Return a warning if a pipe has lost more."""
         self._finished.set()
+        lost_bytes = self._input.release(read_bytes)
+        if not (lost_bytes and self._expects_report):
+            return ""
+        size = f"{lost_bytes:,} {'byte' if lost_bytes == 1 else 'bytes'} of piped input"
+        loss = f"dropped {size} that the command did not read"
+        if read_bytes is None:
+            loss = f"sent {size}, which may have been dropped: the machine does not say what the command has read"
+        return f"{loss}; in a loop, add </dev/null to run"
 
     def _feed(self) -> None:
         # A connection of its own: the session's is for one thread.
@@ -81,7 +133,7 @@ class StdinFeeder:
             try:
                 path = client.call(EXEC, request)["Path"]
                 self.has_attached = True
-                asyncio.run(InputOnlyExecClient(self._session, has_tty=False).run(path))
+                asyncio.run(InputOnlyExecClient(self._session, self._input.read).run(path))
                 return
             except Refusal as refusal:
                 # Too many sessions are open (429), or it does not run yet.

@@ -7,6 +7,7 @@ import sys
 from collections import defaultdict
 
 from capabilities.rules.legacy_text import is_gap_notice
+from deployments.spec.formats.input_report import InputReportFilter
 from dmsweb.cli.run.start_progress import StartProgress
 from dmsweb.client.attempt_log import AttemptLog, format_notice
 
@@ -22,6 +23,7 @@ class CommandOutput:
 
     def __init__(self, progress: StartProgress, *, collects: bool) -> None:
         self.missing: list[str] = []
+        self.input_report = InputReportFilter()
         self._progress = progress
         self._collects = collects
         self._chunks: defaultdict[str, list[bytes]] = defaultdict(list)
@@ -35,6 +37,15 @@ class CommandOutput:
 
     def write_text(self, stream: str, text: bytes) -> None:
         """Pass text on. If nobody reads it any more, drop it: the job and its results do not depend on that."""
+        self._write(stream, self.input_report.remove_report(text) if stream == "stderr" else text)
+
+    def flush(self) -> None:
+        """Pass on the end of standard error that has only looked like the beginning of a report."""
+        self._write("stderr", self.input_report.flush())
+
+    def _write(self, stream: str, text: bytes) -> None:
+        if not text:
+            return
         self._tails[stream] = (self._tails[stream] + text[-TAIL_BYTES:])[-TAIL_BYTES:]
         if self._collects:
             self._chunks[stream].append(text)

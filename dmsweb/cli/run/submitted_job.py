@@ -14,6 +14,7 @@ from dmsweb.client.files.results.mapping import ResultMapping
 from dmsweb.client.files.selection.download_history import record_project
 from dmsweb.client.single_task import SingleTask
 from dmsweb.client.task_preparation import PreparedTask
+from node.machine.rules.executors import get_abilities
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,11 +52,12 @@ class SubmittedJob:
             session,
             self.id,
             timeout_s,
-            StdinFeeder(session, self.id) if task.stdin else None,
+            StdinFeeder(session, self.id, expects_report=not is_one_off) if task.stdin else None,
             ResultsDownloader(session, self.mappings, began_at=self.began_at) if self.mappings else None,
             tty=task.tty,
             # A job with results or a GPU may be days of work, which a closed terminal must not end.
             stop_policy=StopPolicy.NOT_HANGUP if self.mappings or has_gpus else StopPolicy.ALL,
+            passes_interrupt=not is_one_off and get_abilities(task.executor).adds_job_init,
             logs_start=bool(prepared.script),
             past_attempts=prepared.previous.attempts if prepared.previous else None,
         )

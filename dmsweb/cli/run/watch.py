@@ -14,6 +14,7 @@ from typing import NoReturn
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from deployments.rules.browsing import INTERRUPT
 from deployments.rules.states import FAILED, RUNNING, TERMINAL
 from dmsweb.cli.common.output import EXIT_DMS_ERROR, EXIT_TIMED_OUT
 from dmsweb.cli.common.session import Session
@@ -41,13 +42,15 @@ from dmsweb.client.follower import (
     Snapshot,
     Waiting,
 )
-from dmsweb.client.time_limit import compute_deadline, limit_requests
+from dmsweb.client.time_limit import compute_deadline, limit_requests, send_within_limit
 from dmsweb.client.waiting import retry_during_outage
 from workers.runtime.boot import is_machine_shutting_down, is_session_ending
 lazy from dmsweb.cli.deployment.terminal import run_exec_session
+lazy from dmsweb.client.files.file_operation import RemoteFileOperation
 
 EXIT_INTERRUPTED = BY_SIGNAL + signal.SIGINT
 SHUTDOWN_REQUEST_S = 10.0
+INTERRUPT_REQUEST_S = 5.0
 HANGUP_WAIT_S = 0.5
 # The results of a job that `--timeout` has stopped may still have to come from another machine.
 LATE_RESULTS_S = 600.0
@@ -89,6 +92,7 @@ class RunWatcher:
 
     SIGTERM and SIGHUP often come twice, from `timeout` or a shell, so their repeats do not count.
     With `logs_start`, the machine and the slow steps of the start are printed without a terminal, too.
+    With `passes_interrupt`, the stop for a Ctrl-C reaches the command as SIGINT.
     """
 
     def __init__(
@@ -101,6 +105,7 @@ class RunWatcher:
         *,
         tty: bool = False,
         stop_policy: StopPolicy = StopPolicy.ALL,
+        passes_interrupt: bool = False,
         logs_start: bool = False,
         past_attempts: Mapping[str, int] | None = None,
     ) -> None:
@@ -112,6 +117,7 @@ class RunWatcher:
         self._results = results
         self._awaits_terminal = tty
         self._stop_policy = stop_policy
+        self._passes_interrupt = passes_interrupt
         self._at_terminal = sys.stderr.isatty() and not session.json
         self._logs_start = logs_start and not session.json
         self._progress = StartProgress(session.output)
@@ -131,6 +137,7 @@ class RunWatcher:
         self._is_detached = False
         # Once the job is to be stopped: the exit code for that, and how the request has gone.
         self._stop_code = 0
+        self._stop_thread: threading.Thread | None = None
         self._is_stop_accepted = False
         self._stop_error: Refusal | None = None
 
@@ -145,6 +152,8 @@ class RunWatcher:
             try:
                 return self._report_outcome(self._follow(), remove=remove)
             except _Detach as detach:
+                if self._stop_thread:  # after two quick Ctrl-Cs, the stop has not been requested yet
+                    self._stop_thread.join(INTERRUPT_REQUEST_S + 1)
                 code, problem = detach.code, self._stop_error
             except KeyboardInterrupt:  # a terminal session leaves Python's own handler behind
                 code, problem = EXIT_INTERRUPTED, None
@@ -164,6 +173,7 @@ class RunWatcher:
                 self._handle_event(event)
                 self._detach_if_due()
         self._is_following = False
+        self._output.flush()
         self._progress.clear()
         assert self._snapshot is not None
         return self._snapshot
@@ -297,10 +307,14 @@ class RunWatcher:
         """Ask the site to stop the job. A thread does that, because this one may be stuck in a write to a full pipe."""
         if not self._stop_code:
             self._stop_code = code
-            threading.Thread(target=self._request_stop, args=(message,), name="stop", daemon=True).start()
+            thread = threading.Thread(target=self._request_stop, args=(message,), name="stop", daemon=True)
+            thread.start()
+            self._stop_thread = thread
 
     def _request_stop(self, message: str) -> None:
         error = None
+        if self._passes_interrupt and self._stop_code == EXIT_INTERRUPTED and not self._announce_interrupt():
+            message = f"its machine cannot pass Ctrl-C on, so it gets SIGTERM; {message}"
         try:
             with limit_requests(compute_deadline(SHUTDOWN_REQUEST_S)):
                 self._session.call("/dms/node/deployment/shutdown", {"ID": self._key})
@@ -311,6 +325,20 @@ class RunWatcher:
         if message and error is None:
             self._progress.log(message)
         self._stop_error, self._is_stop_accepted = error, error is None
+
+    def _announce_interrupt(self) -> bool:
+        """Tell the job's machine that the coming stop is a Ctrl-C. Return False if a running command will miss that."""
+
+        def announce() -> None:
+            with RemoteFileOperation.for_allocation(self._session, self._key, INTERRUPT, "/") as operation:
+                operation.finish()
+
+        try:
+            with limit_requests(compute_deadline(INTERRUPT_REQUEST_S)):
+                send_within_limit(announce, self._session.client.url)
+        except Refusal as refusal:  # such as that of a site of release 0.7
+            return refusal.code in ENDED_CODES | {NOT_YET}
+        return True
 
     def _detach_if_due(self) -> None:
         """Detach if the caller wants to be done, and the end of the job is not in sight."""
@@ -378,7 +406,9 @@ class RunWatcher:
         """Stop sending standard input, and return whether the command has got all that it wanted."""
         if self._feeder is None:
             return True
-        self._feeder.finish()
+        warning = self._feeder.finish(self._output.input_report.read_bytes)
+        if warning and not (self._stop_code or self._feeder.problem):
+            self._progress.log(warning)
         if problem := self._feeder.problem:
             self._session.output.report_problem(
                 f"the command did not get all of its standard input: {problem.detail}"

@@ -20,7 +20,7 @@ from deployments.access.logs.text import LogPiece
 from deployments.access.subnet.rules.wire import Report
 from deployments.access.worker_interfaces import ExecCommand, Terminal
 from deployments.lifecycle.allocation.rules.names import NameLayout
-from deployments.rules.browsing import PAUSE
+from deployments.rules.browsing import INTERRUPT, PAUSE
 from deployments.spec.ensemble.model import AllocationType
 from deployments.spec.ensemble.workload.hooks import LifecycleHook, PreStartHook
 from deployments.storage.secret.rules.masking import SecretMasks
@@ -87,6 +87,7 @@ from workers.network.names.manager import NameManager
 from workers.network.names.memberships import Memberships
 from workers.network.names.tool import NetlinkTool
 from workers.network.tunnel.tunnels import Tunnels
+from workers.storage.browse.output_terminal import OutputTerminal
 
 LISTED_STATES = ("created", "dead", "removing")
 STOP_REQUEST = (Cause.STOPPED, "stopped on request")
@@ -579,6 +580,11 @@ class DockerExecutor(BaseExecutor):
         document = self._require_running(execution_id)
         if command.files == PAUSE:
             return BackupPause(self._engine, str(document["Id"]), self._home, execution_id)
+        if command.files == INTERRUPT:
+            has_init = job_init.find_marker(document) is not None
+            if not (has_init and self._job_init_files.mark_interrupt(self._get_container_name(execution_id))):
+                raise ExecutorError(Cause.START_FAILED, "it runs without the first process of jobs")
+            return OutputTerminal((chunk for chunk in ()), errors=())
         if command.files:
             return browse.browse_container(self._engine, document, command)
         if command.attach and command.tty:

@@ -22,6 +22,7 @@ from dmsweb.home import Home
 from tests.support.flaky_link import FlakyLink, run_flaky_link
 from tests.support.require import ROOT
 from tests.support.scripted_site import JOB_ID, RAW_ERROR, ScriptedSite, run_scripted_site
+from tests.support.services import wait_for
 from workers.runtime import boot
 
 pytestmark = pytest.mark.slow
@@ -108,6 +109,25 @@ def test_only_sighup_detaches_and_leaves_the_job_running(
     process.send_signal(number)
     code, errors = finish(process)
     assert (code, "shutdown" in site.calls, ATTACH in errors) == (128 + number, stops, not stops)
+
+
+def test_ctrl_c_stops_the_job_of_a_machine_that_cannot_pass_it_on(site: ScriptedSite, start: Start) -> None:
+    process = start(*RUN)
+    assert read_line(process.stdout) == "first"
+    process.send_signal(signal.SIGINT)
+    assert "so it gets SIGTERM" in read_line(process.stderr)
+    assert (finish(process)[0], site.calls[-2:]) == (130, ["exec", "shutdown"])
+
+
+def test_second_ctrl_c_does_not_return_before_the_stop_is_requested(site: ScriptedSite, start: Start) -> None:
+    process = start(*RUN)
+    assert read_line(process.stdout) == "first"
+    with site.changed:  # the site cannot answer meanwhile
+        process.send_signal(signal.SIGINT)
+        wait_for(lambda: "exec" in site.calls, timeout_s=TIMEOUT_S, what="the interrupt")
+        process.send_signal(signal.SIGINT)
+    code, errors = finish(process)
+    assert (code, site.calls[-1], "the job is being stopped" in errors) == (130, "shutdown", True)
 
 
 @pytest.mark.parametrize(

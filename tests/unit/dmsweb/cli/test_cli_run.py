@@ -12,8 +12,9 @@ from hypothesis import strategies as st
 from capabilities.rules.refusal import Refusal
 from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.ensemble.text.shorthand import ShorthandError
+from deployments.spec.formats.input_report import InputReportFilter, format_input_report
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.files.stdin import has_input
+from dmsweb.cli.files.stdin import SharedInput, has_input
 from dmsweb.cli.main import run
 from dmsweb.client.env_files import resolve_env_options
 from dmsweb.client.single_task import (
@@ -77,6 +78,34 @@ def test_variables_come_from_options_files_and_the_caller(tmp_path):
         resolve_env_options([], [str(file)], environ)
     with pytest.raises(ShorthandError, match="No such file"):
         resolve_env_options([], ["/nowhere"], {})
+
+
+@pytest.mark.parametrize(("read_bytes", "offset"), [(None, 2), (0, 2), (3, 5), (10**18, 6)])
+def test_file_is_left_where_the_command_has_stopped_reading(tmp_path, read_bytes, offset):
+    (tmp_path / "seeds").write_text("1\n2\n3\n")
+    with (tmp_path / "seeds").open("rb", buffering=0) as file:
+        file.seek(2)
+        shared = SharedInput(file.fileno())
+        assert [shared.read(3), shared.read(3), shared.read(3)] == [b"2\n3", b"\n", b""]
+        assert (shared.release(read_bytes), file.tell()) == (0, offset)
+
+
+def test_pipe_loses_what_was_sent_but_nothing_after_the_end():
+    reading, writing = os.pipe()
+    with os.fdopen(reading, "rb", 0) as rest, os.fdopen(writing, "wb", 0) as writer:
+        shared = SharedInput(reading)
+        writer.write(b"1\n2\n")
+        assert (shared.read(100), shared.release(1)) == (b"1\n2\n", 3)
+        writer.write(b"3\n")
+        assert (shared.read(100), rest.read(100)) == (b"", b"3\n")
+
+
+@pytest.mark.parametrize("size", [1, 2, 7, 100])
+def test_report_about_input_is_taken_out_of_chunks_of_any_size(size):
+    own = b"\x1b[1mbold\x1b]dms-input-read;x\x07 \x1b"
+    stream, report = own + format_input_report(120) + own, InputReportFilter()
+    chunks = [report.remove_report(stream[start : start + size]) for start in range(0, len(stream), size)]
+    assert (b"".join(chunks) + report.flush(), report.read_bytes) == (own + own, 120)
 
 
 def test_only_a_pipe_or_a_nonempty_file_counts_as_input(tmp_path):

@@ -3,9 +3,13 @@
 import os
 import uuid
 from pathlib import Path
+from typing import Final
 
+from workers.executors.docker.job_init.program import INTERRUPT_BIT
 from workers.executors.docker.job_init.rules import MOUNT_FOLDER
 from workers.executors.docker.job_init.runtime import install_runtime
+
+MARKER_MODE: Final = 0o666
 
 
 class JobInitFiles:
@@ -41,16 +45,26 @@ class JobInitFiles:
             marker.parent.mkdir(parents=True, exist_ok=True)
             staged = marker.with_name(f"{name}.{uuid.uuid4().hex}")
             os.mkfifo(staged)
-            staged.chmod(0o666)
+            staged.chmod(MARKER_MODE)
             os.utime(staged, (0, 0))
             staged.replace(marker)
         return marker
 
     def reuse_marker(self, name: str, first_name: str) -> None:
         """Reset the marker of a kept container, which has a new name for each attempt but cannot change its mounts."""
-        os.utime(self.ensure_marker(first_name), (0, 0))
+        marker = self.ensure_marker(first_name)
+        marker.chmod(MARKER_MODE)
+        os.utime(marker, (0, 0))
         self.get_marker(name).unlink(missing_ok=True)
         self.get_marker(name).symlink_to(first_name)
+
+    def mark_interrupt(self, name: str) -> bool:
+        """Make a job take its next stop signal for a Ctrl-C. Return False if it has no marker."""
+        try:
+            self.get_marker(name).chmod(MARKER_MODE | INTERRUPT_BIT)
+        except FileNotFoundError:
+            return False
+        return True
 
     def was_signalled(self, name: str) -> bool | None:
         """Say whether a job has got its stop signal. None if its marker is lost."""

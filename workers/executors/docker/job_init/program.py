@@ -4,6 +4,7 @@ Arguments: the path of the marker, the number of the stop signal, and the comman
 
 Like an init, it passes each signal on to the command, and exits with the command's code. When the job is stopped, it
 also touches the marker, brings the signal to the processes that have work to save, and waits for them; see `stopping`.
+On request, it counts the input that the command reads; see `input_relay`.
 
 The interpreter runs with only its built-in modules; see `runtime`.
 """
@@ -12,6 +13,8 @@ import errno
 import os
 import sys
 
+from deployments.spec.formats.input_report import REPORT_VARIABLE
+from workers.executors.docker.job_init.input_relay import InputRelay
 from workers.executors.docker.job_init.stopping import INIT_PID, JobStop, send_signal
 
 TYPE_CHECKING = False
@@ -31,14 +34,19 @@ STOP_TIMEOUT_VARIABLE = "DMS_JOB_STOP_TIMEOUT_S"
 DEFAULT_STOP_TIMEOUT_S = 10
 # The home of an account that the node has added, because the image has none for the job's user.
 ADDED_HOME = b"/.dms/home"
+# The node sets this bit in the marker's mode if the coming stop is a person's Ctrl-C.
+INTERRUPT_BIT = 0o100
 
 
 def run_job(marker: str, stop_signal: int, command: list[str]) -> int:
     """Run the command, and return the exit code for the container."""
     signals = signal.valid_signals()
     original_mask = signal.pthread_sigmask(signal.SIG_BLOCK, signals)
+    relay = InputRelay() if REPORT_VARIABLE in os.environ else None
     main_pid = os.fork()
     if main_pid == 0:
+        if relay:
+            relay.connect_command()
         enter_foreground()
         # Python ignores these two, and the command would inherit that.
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)
@@ -46,6 +54,8 @@ def run_job(marker: str, stop_signal: int, command: list[str]) -> int:
         signal.pthread_sigmask(signal.SIG_SETMASK, original_mask)
         return exec_command([os.fsencode(word) for word in command], read_environment())
 
+    if relay:
+        relay.start()
     stop, is_marked = None, False
     while True:
         received = signal.sigtimedwait(signals, stop.advance()) if stop else signal.sigwaitinfo(signals)
@@ -61,7 +71,7 @@ def run_job(marker: str, stop_signal: int, command: list[str]) -> int:
             is_marked = touch_marker(marker)
             if stop is None:
                 timeout_s = int(os.environ.get(STOP_TIMEOUT_VARIABLE, DEFAULT_STOP_TIMEOUT_S))
-                stop = JobStop(main_pid, received.si_signo, timeout_s)
+                stop = JobStop(main_pid, received.si_signo, timeout_s, is_interrupt=is_interrupt(marker))
             else:
                 stop.repeat(received.si_signo)
         else:
@@ -71,7 +81,9 @@ def run_job(marker: str, stop_signal: int, command: list[str]) -> int:
     if stop:
         stop.wait_for_orphans()
         if code == 0 and not is_marked:
-            return 128 + stop_signal  # otherwise the job would count as finished
+            code = 128 + stop_signal  # otherwise the job would count as finished
+    if relay:
+        relay.report_reading()
     return code
 
 
@@ -87,7 +99,8 @@ def read_environment() -> dict[bytes, bytes]:
     with open("/proc/self/environ", "rb") as file:
         entries = [entry.partition(b"=") for entry in file.read().split(b"\0")]
     environment = {name: value for name, _, value in entries if name}
-    environment.pop(STOP_TIMEOUT_VARIABLE.encode(), None)
+    for name in (STOP_TIMEOUT_VARIABLE, REPORT_VARIABLE):
+        environment.pop(name.encode(), None)
     for name in DEFERRED_VARIABLES:
         if value := environment.pop(f"{DEFERRED_PREFIX}{name}".encode(), None):
             environment[name.encode()] = value
@@ -147,6 +160,14 @@ def touch_marker(marker: str) -> bool:
     except OSError:
         return False
     return True
+
+
+def is_interrupt(marker: str) -> bool:
+    """Say whether the node has marked the stop as a Ctrl-C."""
+    try:
+        return bool(os.stat(marker).st_mode & INTERRUPT_BIT)
+    except OSError:
+        return False
 
 
 def main() -> None:

@@ -7,7 +7,11 @@ Three things stand between the signal and a training:
 * A launcher kills its workers after a time of its own, or signals their data loaders as well, for which PyTorch raises
   an error in the middle of the save. So the workers get the signal, and the launcher only after their end.
 
-No process group is ever signalled, because of those data loaders.
+No process group ever gets the stop signal, because of those data loaders.
+
+If the stop is a person's Ctrl-C, SIGINT takes the place of the stop signal, except for a process that is prepared only
+for the latter. As in a terminal, SIGINT also reaches the children of a program: pools of workers would otherwise keep
+it from ending, and data loaders end quietly on it.
 """
 
 import os
@@ -32,25 +36,30 @@ LAUNCHERS = (
     *("uv", "timeout"),
 )
 # Positions in /proc/PID/stat, after the name.
-STATE, PARENT, EXIT_STATUS = 0, 1, 49
+STATE, PARENT, GROUP, EXIT_STATUS = 0, 1, 2, 49
 
 
 class Target:
     """A process that is to get the signal, with the commands or workers that it had at that time."""
 
-    def __init__(self, pid: int, number: int) -> None:
+    def __init__(self, pid: int, number: int, *, is_interrupt: bool) -> None:
         self.pid = pid
         self.number = number
+        self.is_interrupt = is_interrupt
         self.is_signalled = False
         self.children: list[Target] = []
         self.is_launcher = False
+        self._is_shell = False
+        self._has_got_sigint = False
+        self._interrupted_descendants: list[Target] = []
         self._is_inspected = False
         self._is_paused = False
         self._child_outputs: set[str] = set()
 
     def list_tree(self) -> list[Target]:
         """Return this target and all below it."""
-        return [self, *(target for child in self.children for target in child.list_tree())]
+        below = [target for child in self.children for target in child.list_tree()]
+        return [self, *below, *self._interrupted_descendants]
 
     def advance(self, *, is_due: bool, is_late: bool) -> None:
         """Send the signals whose time has come.
@@ -58,6 +67,9 @@ class Target:
         A process that is not due gets the signal only if it has a handler, or if the stop is late. It may be a short
         step of a script that wants to end in order, such as the copy of a checkpoint.
         """
+        if is_late and self._is_shell and self._has_got_sigint and not self._has_running_child():
+            # As after Ctrl-C in a terminal, it has gone on with its next command, which must not be killed unwarned.
+            self.is_interrupt = self.is_signalled = self._has_got_sigint = self._is_inspected = False
         if not self._is_inspected:
             self._inspect(is_due=is_due)
             if self.children and not self.is_launcher:
@@ -65,20 +77,31 @@ class Target:
         if self.is_launcher:
             self._advance_launcher(is_due=is_due, is_late=is_late)
             return
-        self._child_outputs = advance_pipeline(self.children, self._child_outputs, is_late=is_late)
+        self._child_outputs = advance_pipeline(
+            self.children, self._child_outputs, is_due=self._has_got_sigint, is_late=is_late
+        )
         # A script must not go on with its next command, as if the one that has saved had finished.
-        if is_due or is_late or self._has_signalled_any() or has_handler(self.pid, self.number):
+        if is_due or is_late or self._has_signalled_any() or self._has_handler():
             self._send()
+
+    def derive_target(self, pid: int) -> Target:
+        """Return another process as a target of the same stop."""
+        return Target(pid, self.number, is_interrupt=self.is_interrupt)
+
+    def interrupt(self) -> None:
+        """Send SIGINT, after which the process gets no other signal, not even as an orphan."""
+        self.is_signalled = self._is_inspected = True
+        send_signal(self.pid, signal.SIGINT)
 
     def _inspect(self, *, is_due: bool) -> None:
         self._is_inspected = True
         name = read_program_name(self.pid)
         if name in LAUNCHERS:
             self.is_launcher = True
-            self.children = [Target(pid, self.number) for pid in list_children(self.pid)]
+            self.children = [self.derive_target(pid) for pid in list_children(self.pid)]
         elif name in SHELLS:
-            commands = [pid for pid in list_children(self.pid) if not is_in_background(pid, self.pid)]
-            self.children = [Target(pid, self.number) for pid in commands]
+            self._is_shell = True
+            self.children = [self.derive_target(pid) for pid in list_foreground_commands(self.pid)]
             if is_due:
                 self._send()
 
@@ -101,10 +124,28 @@ class Target:
     def _has_signalled_any(self) -> bool:
         return any(target.is_signalled for target in self.list_tree())
 
+    def _has_running_child(self) -> bool:
+        return any(is_running(child.pid) for child in self.children)
+
+    def _has_handler(self) -> bool:
+        return has_handler(self.pid, self.number) or (
+            self.is_interrupt and has_handler(self.pid, signal.SIGINT)
+        )
+
     def _send(self) -> None:
-        if not self.is_signalled:
-            self.is_signalled = True
-            send_signal(self.pid, self.number)
+        if self.is_signalled:
+            return
+        self.is_signalled = True
+        number = choose_interrupt_signal(self.pid, self.number) if self.is_interrupt else self.number
+        self._has_got_sigint = self.is_interrupt and number == signal.SIGINT
+        is_program = not (self._is_shell or self.is_launcher)
+        descendants = list_group_descendants(self.pid) if self._has_got_sigint and is_program else []
+        send_signal(self.pid, number)
+        self._interrupted_descendants = [
+            self.derive_target(pid) for pid in descendants if not is_ignoring(pid, signal.SIGINT)
+        ]
+        for target in self._interrupted_descendants:
+            target.interrupt()
 
     def _set_paused(self, *, is_paused: bool) -> None:
         if is_paused != self._is_paused:
@@ -115,8 +156,8 @@ class Target:
 class JobStop:
     """The stop of a job, from the arrival of its signal. It is late after half of its timeout."""
 
-    def __init__(self, main_pid: int, number: int, timeout_s: int) -> None:
-        self._main = Target(main_pid, number)
+    def __init__(self, main_pid: int, number: int, timeout_s: int, *, is_interrupt: bool) -> None:
+        self._main = Target(main_pid, number, is_interrupt=is_interrupt)
         self._late_at = time.monotonic() + timeout_s / 2
 
     def advance(self) -> float:
@@ -134,7 +175,7 @@ class JobStop:
         known = {target.pid: target for target in self._main.list_tree()}
         outputs: set[str] = set()
         while pids := [pid for pid in list_children(INIT_PID) if pid != os.getpid()]:
-            orphans = [known.setdefault(pid, Target(pid, self._main.number)) for pid in pids]
+            orphans = [known.setdefault(pid, self._main.derive_target(pid)) for pid in pids]
             is_late = time.monotonic() >= self._late_at
             outputs = advance_pipeline(orphans, outputs, is_due=True, is_late=is_late)
             known |= {target.pid: target for orphan in orphans for target in orphan.list_tree()}
@@ -155,6 +196,28 @@ def advance_pipeline(
         if read_descriptor(target.pid, 0) not in outputs | earlier_outputs:
             target.advance(is_due=is_due, is_late=is_late)
     return outputs
+
+
+def choose_interrupt_signal(pid: int, stop_signal: int) -> int:
+    """Return the signal that a process gets for Ctrl-C."""
+    if not needs_stop_signal(pid, stop_signal):
+        return signal.SIGINT
+    # The Python of a script's environment chooses by itself; see `python.installer.interrupt_hook`.
+    is_python = os.path.basename(read_process_link(pid, "exe")).startswith("python")
+    can_choose = is_python and has_handler(pid, signal.SIGRTMAX) and has_handler(pid, signal.SIGINT)
+    return signal.SIGRTMAX if can_choose and stop_signal == signal.SIGTERM else stop_signal
+
+
+def needs_stop_signal(pid: int, stop_signal: int) -> bool:
+    """Say whether a process handles the stop signal or ignores SIGINT, or is the shell of such a command.
+
+    A handler for SIGINT tells nothing, because shells and Python always have one. And a shell that gets SIGINT goes on
+    with its next command unless the present one has died of that.
+    """
+    if has_handler(pid, stop_signal) or is_ignoring(pid, signal.SIGINT):
+        return True
+    commands = list_foreground_commands(pid) if read_program_name(pid) in SHELLS else []
+    return any(needs_stop_signal(command, stop_signal) for command in commands)
 
 
 def choose_poll_s(roots: list[Target]) -> float:
@@ -184,6 +247,11 @@ def read_program_name(pid: int) -> str:
         elif not word.startswith("-"):
             return os.path.basename(word)
     return name
+
+
+def list_foreground_commands(shell_pid: int) -> list[int]:
+    """Return the processes for which a shell waits."""
+    return [pid for pid in list_children(shell_pid) if not is_in_background(pid, shell_pid)]
 
 
 def is_in_background(pid: int, shell_pid: int) -> bool:
@@ -223,8 +291,24 @@ def is_in_signal_set(pid: int, field: str, number: int) -> bool:
 
 def list_children(parent: int) -> list[int]:
     """Return the children of a process."""
-    pids = [int(name) for name in os.listdir("/proc") if name.isdecimal()]
-    return [pid for pid in pids if read_stat_field(pid, PARENT) == str(parent)]
+    return [pid for pid in list_processes() if read_stat_field(pid, PARENT) == str(parent)]
+
+
+def list_group_descendants(ancestor: int) -> list[int]:
+    """Return the processes below one that have stayed in its group, and so would share a Ctrl-C with it."""
+    group = read_stat_field(ancestor, GROUP)
+    parents = {
+        pid: read_stat_field(pid, PARENT) for pid in list_processes() if read_stat_field(pid, GROUP) == group
+    }
+    family = [ancestor]
+    for member in family:
+        family += [pid for pid, parent in parents.items() if parent == str(member)]
+    return family[1:]
+
+
+def list_processes() -> list[int]:
+    """Return the processes of the container."""
+    return [int(name) for name in os.listdir("/proc") if name.isdecimal()]
 
 
 def is_running(pid: int) -> bool:
@@ -259,7 +343,12 @@ def read_process_file(pid: int, name: str) -> str:
 
 def read_descriptor(pid: int, descriptor: int) -> str:
     """Return what a file descriptor of a process refers to, or an empty string."""
+    return read_process_link(pid, f"fd/{descriptor}")
+
+
+def read_process_link(pid: int, name: str) -> str:
+    """Return the target of a link of a process in /proc, or an empty string."""
     try:
-        return os.readlink(f"/proc/{pid}/fd/{descriptor}")
+        return os.readlink(f"/proc/{pid}/{name}")
     except OSError:
         return ""

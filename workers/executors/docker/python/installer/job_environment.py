@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import os
+import shutil
 import sys
 from collections.abc import Collection
 from pathlib import Path
 from typing import Final
 
+from workers.executors.docker.python.installer import interrupt_hook
 from workers.executors.docker.python.installer.protocol import (
     BYTECODE,
     JOB_ENVIRONMENT,
@@ -29,11 +31,20 @@ def create_job_environment(uv: Uv, shared: Path, project: Path) -> None:
     lines = [packages, f"import site; site.addsitedir({packages!r})"]
     lines += [str(folder) for folder in (project / "src", project) if folder.is_dir()]
     (get_site_packages(JOB_ENVIRONMENT) / "dms.pth").write_bytes(b"\n".join(map(os.fsencode, lines)))
+    install_interrupt_hook(get_site_packages(JOB_ENVIRONMENT))
     for program in [*(shared / "bin").iterdir(), UV]:
         if not (PYTHON.parent / program.name).exists():
             _adopt_program(program, shared)
     for name in ("pip", "pip3"):  # the image's own would install beside the environment
         _write_program(name, PIP_LAUNCHER)
+
+
+def install_interrupt_hook(site_packages: Path) -> None:
+    """Make each Python of the environment load the hook."""
+    shutil.copyfile(interrupt_hook.__file__, site_packages / "_dms_interrupt.py")
+    (site_packages / "dms-interrupt.pth").write_text(
+        "import _dms_interrupt as hook; hook.install_handler()\n"
+    )
 
 
 def _adopt_program(program: Path, shared: Path) -> None:
