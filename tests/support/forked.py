@@ -217,6 +217,7 @@ def serve(asked: socket.socket) -> None:
         "dmsweb.cli.deployment.lists",
         "dmsweb.cli.deployment.show",
         "dmsweb.cli.launch.testbed",
+        "dmsweb.cli.run.run",
     ):
         import_module(name)  # loaded once, here
 
