@@ -202,6 +202,9 @@ class FileStore(Protocol):
     def commit_bundle(self, digest: str) -> Bundle:
         """Check that a bundle is here with all its parts, and keep it."""
 
+    def rebuild_shared_chunks(self, digest: str) -> None:
+        """Put together the missing parts of an upload whose small files are results."""
+
     def file(self, digest: str, path: str, max_bytes: int) -> bytes | None:
         """Return the content of a file in a bundle; None if there is none, or it has more than `max_bytes`."""
 

@@ -2,9 +2,11 @@
 
 import io
 import json
+import os
 import re
 import shutil
 import tarfile
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
@@ -19,6 +21,7 @@ from deployments.rules.browsing import SCAN
 from deployments.spec.formats.entries import FILE, BundleEntry
 from dmsweb.client.files.scan import scan_into_bundle
 from tests.integration.docker_rig import Rig
+from tests.support.storage.file_store import upload_folder
 from workers.executors.docker.projects import changes as project_changes
 from workers.executors.docker.projects import folder as project_folder
 from workers.executors.order import ContainerView, ExecutionRequest, Mount
@@ -116,6 +119,52 @@ def test_run_copies_and_reads_back_only_what_has_changed(rig: Rig, project: Proj
     assert project.list_kept_files() == ALL - {"data/a"}
     assert project.run("cat data/a; ls").split() == ["data/a", "data", "src", "train.sh"]
     assert project.sent == {"data/a"}
+
+
+def test_next_job_gets_the_results_in_place_unless_they_differ_from_a_copy(
+    rig: Rig, project: Project
+) -> None:
+    plain, odd = {"data/a", "out/deep/same", "out/edited", "out/gone"}, {"1", "2", "setuid", "late"}
+    script = (
+        f"mkdir -p out/deep; for name in {' '.join(plain | odd)}; do echo $name. > $name; done; ln -f 1 2; "
+        "chmod u+s setuid; echo secret > out/unstored; chmod 700 out/deep"
+    )
+    execution_id, read_at_ns = project.finish(project.request(script)), time.time_ns()
+    (files,) = rig.home.glob("work/projects/*/files")
+    for name in plain | odd:
+        (project.folder / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy2(files / name, project.folder / name)
+    stored = project.store.read_entries(upload_folder(project.store, project.folder))
+    results = {f"/work/{name}": entry for entry in stored if (name := entry.path.decode()) in plain | odd}
+    status = (files / "late").stat()
+    (files / "late").write_text("LATE.\n")
+    os.utime(files / "late", ns=(status.st_atime_ns, status.st_mtime_ns))
+    rig.docker.remember_results(execution_id, results, read_at_ns)
+    # The results may have to be stored once more.
+    assert set(rig.docker.list_unchanged_files(execution_id, "/work")) == ALL - plain
+    rig.docker.remove(execution_id)
+    assert project.list_kept_files() == ALL | plain
+
+    (project.folder / "out/edited").write_text("mine\n")
+    (project.folder / "out/gone").unlink()
+    output = project.run("cat data/a out/deep/same out/edited late; ls out; stat -c %a out/deep")
+    assert output.split() == ["data/a.", "out/deep/same.", "mine", "late.", "deep", "edited", "755"]
+    assert project.sent == {"out/edited", *odd}
+
+
+def test_folder_of_results_is_read_without_its_unchanged_files(rig: Rig, project: Project) -> None:
+    (project.folder / "data/empty").mkdir()
+    execution_id = project.finish(
+        project.request("echo x >> data/a; echo x > new; mv src old; ln -s old src")
+    )
+
+    def read_changes(path: str) -> tuple[set[str], set[str]]:
+        _, chunks, unchanged = rig.docker.open_changes(execution_id, path, lambda below: False)
+        with tarfile.open(fileobj=io.BytesIO(b"".join(chunks))) as tar:
+            return set(tar.getnames()), set(unchanged)
+
+    assert read_changes("/work/data") == ({"data", "data/a", "data/empty"}, {".", "b", "empty"})
+    assert read_changes("/work/src") == ({"old", "old/c"}, set())
 
 
 def test_build_files_are_always_new_so_that_uv_builds_todays_sources(project: Project) -> None:

@@ -3,6 +3,7 @@
 import importlib
 import os
 import shutil
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -24,6 +25,7 @@ from tests.support.archives import make_archive
 from tests.support.deployments import factories
 from tests.support.executors.each_executor import executor, node
 from tests.support.executors.waiting import wait_until
+from tests.support.results import read_files
 from tests.support.resumed_jobs import TRAIN, build_job, read_output, run_attempt, start
 from workers.executors.docker import archive, host_files
 from workers.remote.results import AllocationResults
@@ -182,6 +184,21 @@ def test_deletions_of_the_job_and_of_its_owner_both_hold(node, monkeypatch, kept
     assert read_output(job) == "data/edited data/kept data/same old/new"
     assert b"work/data/kept" in AllocationResults().open(job).entries  # although it came with the upload
     assert read_output(start(deployment, resume=True)) == "data/bad data/edited data/kept data/same old/new"
+
+
+@pytest.mark.parametrize("results", [(), ["out"]], ids=["changes", "named"])
+def test_checkpoint_that_comes_with_the_upload_is_copied_once_and_stays_a_result(node, monkeypatch, results):
+    monkeypatch.setattr(inputs, "KEPT_MIN_ENTRIES", 0)
+    monkeypatch.setattr(restoring, "LARGE_FILE_BYTES", len("weights\n"))
+    script = (
+        "stat -c %Y out/model 2>/dev/null || { echo weights > out/model; touch -d @77 out/model; }; exit 1"
+    )
+    build = partial(build_job, owner := factories.make_owner(), script, results, keep_changes="/work")
+    run_attempt(deployment := factories.submit_ensemble(node, owner, build()))
+
+    job = apply(deployment, build(files=["out/model=weights\n"]), resume=True)
+    assert int(read_output(job)) != 77  # a second copy would have the time of the result
+    assert read_files(AllocationResults().open(job))["/work/out/model"] == b"weights\n"
 
 
 @pytest.mark.parametrize(

@@ -22,6 +22,9 @@ class FlakyLink:
     def __init__(self, listener: socket.socket, upstream_port: int) -> None:
         self.url = f"http://127.0.0.1:{listener.getsockname()[1]}"
         self.is_down = False
+        # The sizes of all that has passed, in each direction.
+        self.to_site: list[int] = []
+        self.from_site: list[int] = []
         self._listener = listener
         self._upstream_port = upstream_port
         self._connections: list[_Connection] = []
@@ -51,14 +54,15 @@ class FlakyLink:
             site.close()
             return
         self._connections.append(connection := _Connection((client, site)))
-        for ends in ((client, site), (site, client)):
-            threading.Thread(target=_pump, args=(connection, *ends), daemon=True).start()
+        for direction in ((client, site, self.to_site), (site, client, self.from_site)):
+            threading.Thread(target=_pump, args=(connection, *direction), daemon=True).start()
 
 
-def _pump(connection: _Connection, source: socket.socket, sink: socket.socket) -> None:
+def _pump(connection: _Connection, source: socket.socket, sink: socket.socket, sizes: list[int]) -> None:
     with suppress(OSError):
         while data := source.recv(CHUNK_BYTES):
             if not connection.is_silent:
+                sizes.append(len(data))
                 sink.sendall(data)
         if not connection.is_silent:
             sink.shutdown(socket.SHUT_WR)

@@ -22,6 +22,7 @@ from deployments.lifecycle.allocation.rules.names import NameLayout
 from deployments.rules.failures import Cause as Cause  # noqa: PLC0414 - executors name it
 from deployments.spec.ensemble.workload.hooks import LifecycleHook
 from deployments.spec.ensemble.workload.networks import Network
+from deployments.spec.formats.entries import BundleEntry
 from deployments.spec.python.pins import Pins
 from deployments.storage.secret.rules.masking import SecretMasks
 from node.firewall.rules.egress import Egress
@@ -293,13 +294,16 @@ class Streams(Protocol):
     def open_changes(
         self, execution_id: str, folder: str, is_skipped: Callable[[bytes], bool]
     ) -> tuple[str, Generator[bytes], Collection[str]]:
-        """Do as `open_archive` for the absolute path of an uploaded folder.
+        """Do as `open_archive` for the absolute path of an uploaded folder, or of a folder in it.
 
         The archive may lack the paths in it that `is_skipped`, and the unchanged ones, which are then the third value.
         """
 
     def list_unchanged_files(self, execution_id: str, folder: str) -> Mapping[str, os.stat_result]:
         """Return files of an uploaded folder that are known to be unchanged, as a process inside finds them."""
+
+    def remember_results(self, execution_id: str, files: Mapping[str, BundleEntry], read_at_ns: int) -> None:
+        """Note which files were read from an ended execution since that time, so that a later one may get them."""
 
     def run_inside(
         self,

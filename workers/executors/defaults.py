@@ -10,6 +10,7 @@ from deployments.access.logs.text import LogPiece, iter_raw_log_text
 from deployments.access.worker_interfaces import ExecCommand, Terminal
 from deployments.lifecycle.allocation.rules.names import NameLayout
 from deployments.spec.ensemble.workload.hooks import LifecycleHook
+from deployments.spec.formats.entries import BundleEntry
 from deployments.storage.secret.rules.masking import SecretMasks
 from node.firewall.rules.egress import Egress
 from workers.executors import commands
@@ -148,6 +149,9 @@ class BaseExecutor(Executor):
     def list_unchanged_files(self, execution_id: str, folder: str) -> Mapping[str, os.stat_result]:
         """Return nothing, because only its content shows whether a file has changed."""
         return {}
+
+    def remember_results(self, execution_id: str, files: Mapping[str, BundleEntry], read_at_ns: int) -> None:
+        """Do nothing, because no execution gets the files of another."""
 
     def list_external_containers(self, node_did: str) -> list[ExternalContainer]:
         """Return nothing, because there is no engine."""

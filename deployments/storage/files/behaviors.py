@@ -42,6 +42,7 @@ from deployments.storage.files.messages import (
     Stored,
 )
 from deployments.storage.files.services import (
+    complete_upload,
     get_results_source,
     get_snapshot_source,
     get_upload_store,
@@ -79,7 +80,7 @@ def files_add(call: Call, request: AddParts) -> Stored:
 @behavior("/dms/node/deployment/files/complete", request=BundleRequest, response=BundleResponse)
 def files_complete(call: Call, request: BundleRequest) -> BundleResponse:
     """Check that an uploaded file or folder is complete, so that ensembles can use it."""
-    bundle = get_upload_store(call.invoker).commit_bundle(request.bundle)
+    bundle = complete_upload(call.invoker, request.bundle)
     return BundleResponse(bundle=request.bundle, type=bundle.type, entries=bundle.entries, size=bundle.size)
 
 

@@ -79,6 +79,18 @@ def open_store_for_upload(owner: Identity) -> FileStore:
     return store
 
 
+def complete_upload(owner: Identity, digest: str) -> Bundle:
+    """Check and keep a bundle. A client does not send the results in it, which the site has. Raise Refusal."""
+    try:
+        return get_upload_store(owner).commit_bundle(digest)
+    except Refusal as refusal:
+        if refusal.code != "files_missing":
+            raise
+    store = open_store_for_upload(owner)
+    store.rebuild_shared_chunks(digest)
+    return store.commit_bundle(digest)
+
+
 def get_shared_upload_store() -> FileStore:
     """Return the uploaded files that everybody on the site may use: those of its host node."""
     return get_upload_store(host_node().identity)

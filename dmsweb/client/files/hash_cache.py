@@ -6,8 +6,9 @@ The file has names and hashes, but no content. It is replaced as a whole, and a 
 is true by itself, so it does not matter which of two uploads writes last.
 """
 
+import os
 import time
-from collections.abc import Iterable, Mapping, Set
+from collections.abc import Callable, Iterable, Mapping, Set
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -42,6 +43,9 @@ class HashCache:
         self.chunks: set[str] = set()
         self._earlier = records or {}
         self._current: dict[bytes, Record] = {}
+        # Returns the chunks of a file that is a result, which the site has unless it has said that they are `missing`.
+        self.find_result_chunks: Callable[[os.stat_result], tuple[str, ...]] = lambda status: ()
+        self.missing: Set[str] = frozenset()
 
     def reuse(self, key: bytes) -> Record | None:
         """Return a record of the last scan, which then belongs to this one, too."""
@@ -56,7 +60,9 @@ class HashCache:
     def exclude_chunks(self, missing: Set[str]) -> HashCache:
         """Return the cache for another scan, which reads and sends these chunks again."""
         records = {key: record for key, record in self._current.items() if missing.isdisjoint(record.chunks)}
-        return HashCache(records, self.chunks - missing)
+        cache = HashCache(records, self.chunks - missing)
+        cache.find_result_chunks, cache.missing = self.find_result_chunks, self.missing | missing
+        return cache
 
     @classmethod
     def load(cls, file: Path) -> HashCache:

@@ -2,12 +2,16 @@
 
 The list of entries is cut into sections, whose ends follow from the names. Each section has its own chunk of the list
 and its own shared chunks. So an edit changes one section, and the others come from the cache without being read.
+
+Downloaded results are not sent, because the site has them. Small ones share chunks only with each other, so that the
+site and the machine that has made them can put those together.
 """
 
 import os
 import stat
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from itertools import groupby
 from pathlib import Path
 from typing import IO, Final, NamedTuple
 
@@ -221,6 +225,8 @@ class _SectionReader:
         self._change_times = ChangeTimes()
         # Whether all that was read of the current section belongs to the stamps in its key.
         self._is_settled = True
+        # Whether the last small file that was read is a result.
+        self._is_among_results = False
 
     def add_chunk(self, data: bytes) -> str:
         """Give a chunk to the sink, unless the last upload had it, and return its digest."""
@@ -231,6 +237,11 @@ class _SectionReader:
     def _pass_chunk(self, digest: str, data: bytes) -> None:
         self._cache.chunks.add(digest)
         if digest not in self._cache.uploaded:
+            self._sink(digest, data)
+
+    def _pass_chunk_of_results(self, digest: str, data: bytes) -> None:
+        self._cache.chunks.add(digest)
+        if digest in self._cache.missing:
             self._sink(digest, data)
 
     def read_section(self, section: list[Found]) -> bytes:
@@ -246,8 +257,12 @@ class _SectionReader:
                 if file.size > SMALL_BYTES:
                     self._cache.reuse(file.stamp)  # for the day when a neighbour changes
             return record.lines
-        self._is_settled = True
-        entries = list(pack_small_files(self._read_entries(section), self._pass_chunk))
+        self._is_settled, self._is_among_results = True, False
+        entries: list[BundleEntry] = []
+        for are_results, files in groupby(self._read_entries(section), lambda _: self._is_among_results):
+            entries += pack_small_files(
+                files, self._pass_chunk_of_results if are_results else self._pass_chunk
+            )
         self.count += len(entries)
         self.size += sum(entry.size for entry in entries)
         lines = b"".join(entry.to_json_line() for entry in entries)
@@ -285,7 +300,7 @@ class _SectionReader:
             _require_same_kind(found, status)
             stamp = format_stamp(status)
             is_settled = self._change_times.is_settled(place, status, file.fileno())
-            if record := self._cache.reuse(stamp):
+            if record := self._cache.reuse(stamp) or self._reuse_result(status, stamp):
                 size, chunks, content = status.st_size, record.chunks, b""
             else:
                 size, chunks, content = self._read_content(file)
@@ -293,8 +308,19 @@ class _SectionReader:
                 is_settled &= size == status.st_size
                 if is_settled and size > SMALL_BYTES:
                     self._cache.put(stamp, Record(chunks))
+                if content:
+                    self._is_among_results = self._cache.find_result_chunks(status) == chunks
         self._is_settled &= is_settled and stamp == found.listed.stamp
         return self._build_entry(found, FILE, status, size, chunks), content
+
+    def _reuse_result(self, status: os.stat_result, stamp: bytes) -> Record | None:
+        """Return the record of a large file that is as it was downloaded."""
+        chunks = self._cache.find_result_chunks(status) if status.st_size > SMALL_BYTES else ()
+        if not chunks or not self._cache.missing.isdisjoint(chunks):
+            return None
+        self._cache.put(stamp, record := Record(chunks))
+        self._cache.chunks.update(chunks)
+        return record
 
     def _read_content(self, file: IO[bytes]) -> tuple[int, tuple[str, ...], bytes]:
         """Return the size and the chunks of a file, and the content of a small one."""

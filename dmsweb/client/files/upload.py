@@ -3,6 +3,7 @@
 from collections import deque
 from collections.abc import Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import closing
 from functools import partial
 from itertools import batched, chain, count
 from pathlib import Path
@@ -12,6 +13,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.bundle import CHUNKS_PER_REQUEST_MAX, encode_length_prefix
 from deployments.spec.formats.ignore import PathFilter
+from dmsweb.client.files.downloaded_hashes import DownloadedHashes
 from dmsweb.client.files.hash_cache import HashCache, locate_hash_cache
 from dmsweb.client.files.listing import Listings
 from dmsweb.client.files.repository import RepositoryUpload, fetch_repository_on_site
@@ -46,10 +48,16 @@ def upload_path(
     for_image: bool = False,
     owned: bool = False,
     listings: Listings | None = None,
+    results: DownloadedHashes | None = None,
 ) -> ScannedBundle:
-    """Upload a file or folder, and say how far it is. Raise Refusal if that fails; another try continues."""
+    """Upload a file or folder, and say how far it is. Raise Refusal if that fails; another try continues.
+
+    The `results` in it are sent only if the site no longer has them.
+    """
     cache_file = locate_hash_cache(session.home, path, dated=dated, owned=owned, for_image=for_image)
     cache, sent = HashCache.load(cache_file), 0
+    if results:
+        cache.find_result_chunks = results.find_chunks
     with session.output.track_transfer(f"uploading {name}") as progress:
         for scans_left in reversed(range(SCANS_MAX)):
             sender = ChunkUploader(session, progress, expects_new_chunks=bool(cache.uploaded))
@@ -106,14 +114,16 @@ def upload_or_fetch_folder(
     if isinstance(upload, RepositoryUpload):
         fetched = fetch_repository_on_site(session, upload.address, include=upload.include)
         return fetched.digest, fetched.size
-    scanned = upload_path(
-        session,
-        upload.folder,
-        str(upload.folder),
-        ignored=upload.selection,
-        dated=True,
-        listings=upload.recent_listings,
-    )
+    with closing(DownloadedHashes(session.home)) as results:
+        scanned = upload_path(
+            session,
+            upload.folder,
+            str(upload.folder),
+            ignored=upload.selection,
+            dated=True,
+            listings=upload.recent_listings,
+            results=results,
+        )
     return scanned.digest, scanned.bundle.size
 
 

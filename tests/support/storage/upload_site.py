@@ -34,6 +34,7 @@ class Played:
         self.calls.append(path.rpartition("/")[2])
         if path.endswith("missing"):
             return {"Missing": self.store.list_missing_chunks(payload["Parts"])}
+        self.store.rebuild_shared_chunks(payload["Bundle"])
         return {"Type": self.store.commit_bundle(payload["Bundle"]).type}
 
     def open_transfer(self, path: str, *, body: Iterable[bytes], size: int) -> io.BytesIO:

@@ -23,6 +23,7 @@ from deployments.lifecycle.allocation.rules.names import NameLayout
 from deployments.rules.browsing import INTERRUPT, PAUSE
 from deployments.spec.ensemble.model import AllocationType
 from deployments.spec.ensemble.workload.hooks import LifecycleHook, PreStartHook
+from deployments.spec.formats.entries import BundleEntry
 from deployments.storage.secret.rules.masking import SecretMasks
 from node.firewall.rules.egress import Egress
 from node.machine.rules.engines import LINKS, SUBPATHS
@@ -574,6 +575,10 @@ class DockerExecutor(BaseExecutor):
     def list_unchanged_files(self, execution_id: str, folder: str) -> Mapping[str, os.stat_result]:
         """Return the files of a kept project that are still the uploaded ones."""
         return self.projects.list_unchanged_files(self._find_container(execution_id) or {}, folder)
+
+    def remember_results(self, execution_id: str, files: Mapping[str, BundleEntry], read_at_ns: int) -> None:
+        """Let a kept project keep those of the files that lie in it."""
+        self.projects.remember_results(self._find_container(execution_id) or {}, files, read_at_ns)
 
     def open_terminal(self, execution_id: str, command: ExecCommand) -> Terminal:
         """Run a command inside the container, with the same user, limits and namespaces."""

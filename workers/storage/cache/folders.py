@@ -10,11 +10,15 @@ because programs close their files to other users.
 import errno
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
 from node.volume.rules import JOB_CACHE_VOLUME
 from workers.executors.base import Cause, ExecutorError
 from workers.storage.cache.rules import parse_user_id
 from workers.storage.volume.folders import get_owner_folder
+
+# Beside the folders of the users wait the copies of projects.
+IDLE_PROJECTS: Final = "projects"
 
 
 def get_cache_folder(home: Path, keeper_id: str, user: str) -> Path:

@@ -1,4 +1,4 @@
-"""Deletes the copies of projects that nobody needs any more, or whose space is needed while their cache is in use."""
+"""Deletes cached projects and results that nobody needs, or whose space is needed while their cache is in use."""
 
 from collections.abc import Sequence
 
@@ -7,6 +7,7 @@ from django.conf import settings
 from node.models import Node, Volume
 from node.volume.caches import list_caches
 from workers.images.maintenance import find_docker_executor
+from workers.storage.cache.results import discard_cached_results
 from workers.storage.volume.disk_pools import measure_disk_at
 from workers.storage.volume.services import VOLUME_METER
 
@@ -18,6 +19,7 @@ def sweep_projects(node: Node) -> None:
         disk = measure_disk_at(settings.DMS_HOME.root)
         if disk.free_bytes < disk.reserve_bytes:
             docker.projects.discard_idle_copies("*")
+            discard_cached_results(settings.DMS_HOME.root, "*")
 
 
 def reclaim_project_space(node: Node, caches: Sequence[Volume]) -> bool:
@@ -28,6 +30,7 @@ def reclaim_project_space(node: Node, caches: Sequence[Volume]) -> bool:
     if docker := find_docker_executor(node):
         for cache in caches:
             docker.projects.discard_idle_copies(cache.folder)
+            discard_cached_results(settings.DMS_HOME.root, cache.folder)
             VOLUME_METER.measure(cache)
     return any(
         list_caches().filter(pk=cache.pk, used_bytes__lt=cache.used_bytes).exists() for cache in caches

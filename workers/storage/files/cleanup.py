@@ -10,6 +10,7 @@ from node.selectors import local_node
 from node.storage.rules import UPLOADS
 from node.storage.selectors import is_storage_in_use, list_stored_groups
 from workers.images.maintenance import compute_disk_shortfall
+from workers.storage.cache.results import ResultsCache
 from workers.storage.files.store import BundleStore, list_store_folders
 from workers.storage.site.chunks import get_group_cache_folder
 
@@ -30,6 +31,7 @@ def clean_file_stores_if_due() -> None:
         for store in map(BundleStore, folders):
             store.discard_transient_bundles(used | kept, time.time() - NUMBERS.files_clean_s)
             store.clean(used | kept, NUMBERS.files_kept_s)
+            ResultsCache.beside(store).drop_unused(store)
             if kept - used and _is_short_of_space(store):
                 store.clean(used, NUMBERS.files_kept_s)
 

@@ -13,7 +13,7 @@ from pathlib import Path, PurePosixPath
 from typing import Protocol
 
 from deployments.spec.formats.bundle import iter_chunk_sizes
-from deployments.spec.formats.entries import FOLDER, ROOT, BundleEntry
+from deployments.spec.formats.entries import FOLDER, ROOT, SMALL_BYTES, BundleEntry, parse_mtime_ns
 from node.workers.progress import ByteProgress, Reporter, ignore_progress
 from workers.executors.order import VOLUME_SEED_PATH, ArchiveFactory, ContainerView, Mount
 from workers.storage.files.seeds import UidGid
@@ -69,8 +69,15 @@ class CopiedUpload:
         return user if self.own else resolve_entry_owner(entry, user)
 
     def stream_entries(self, entries: Sequence[BundleEntry], inside: ContainerView) -> Iterator[bytes]:
-        """Return the archive of some entries."""
-        return self._stream_to(self.path, entries, inside)
+        """Return the archive of some entries.
+
+        Scripts find their newest checkpoint by its ctime, so the files that share no chunk come last, the oldest first.
+        """
+        in_order = sorted(
+            entries,
+            key=lambda entry: parse_mtime_ns(entry.modified or "0") if entry.size > SMALL_BYTES else -1,
+        )
+        return self._stream_to(self.path, in_order, inside)
 
     def has_folder_at(self, mount: Mount) -> bool:
         """Say whether the mount hides a folder of the upload."""

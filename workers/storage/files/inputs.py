@@ -30,6 +30,7 @@ from node.workers.rules import is_on_worker_node
 from node.workers.stopping import sleep_unless_stopping
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import ExecutionRequest, Mount
+from workers.storage.cache.results import ResultsCache, StoreWithCachedResults
 from workers.storage.dataset.copies import prepare_dataset_store
 from workers.storage.files.context import BundleBuildContext
 from workers.storage.files.copied_uploads import ChunkFetcher, CopiedUpload, find_uploaded_files
@@ -107,10 +108,11 @@ def _add_bundles(
     mounts, uploads, beginnings, merges = list(request.mounts), [], [], []
     for file in files:
         digest, place = file.bundle, file.path
-        store = BundleStore.for_bundle(
+        volume = volumes.get(place)
+        may_have_results = source is not None and volume is None and not file.read_only
+        store = (StoreWithCachedResults if may_have_results else BundleStore).for_bundle(
             settings.DMS_HOME.root, allocation.storage_owner_key, digest, request.node_did
         )
-        volume = volumes.get(place)
         if volume is None and file.read_only:
             tree = _fetch_for_start(
                 request,
@@ -190,6 +192,9 @@ def _fetch_earlier_results(
     request: ExecutionRequest, allocation: Allocation, digest: str, source: ChunkSource | None
 ) -> EarlierResults:
     store = ResultsStore.for_job(allocation)
+    if source is not None and not store.is_complete(digest):
+        with suppress(OSError):  # the cache is on another disk
+            store.link_bundle(ResultsCache.beside(store), digest)
     # The copy checks each chunk, and deletes a damaged one. Only the try after that looks for others.
     is_damaged = source is not None and store.has_bundle(digest) and not store.list_bundle_files(digest)
 

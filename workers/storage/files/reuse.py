@@ -16,8 +16,11 @@ from deployments.models import Allocation
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, BundleEntry
 from node.volume.person_keys import split_person_key
 from workers.storage.browse.tree import FOLDER
+from workers.storage.cache.folders import IDLE_PROJECTS
+from workers.storage.cache.results import ResultsCache, StoreWithCachedResults
 from workers.storage.dataset.copies import get_copy_store
 from workers.storage.dataset.store import TreeIndex
+from workers.storage.files.small_files import iter_rebuilt_chunks
 from workers.storage.files.store import BundleStore, MissingChunkError
 from workers.storage.transfer.listing import open_regular_file, open_subfolder
 from workers.storage.volume.folders import get_owner_folder, list_owner_volume_names
@@ -32,23 +35,31 @@ def iter_local_candidates(
 ) -> Iterator[bytes]:
     """Yield guesses at the `missing` chunks of a bundle. The caller checks their hashes, and removes the right ones.
 
-    Without an allocation, only the other trees of the store count.
+    Without an allocation, only the other trees of the store and its owner's cache count.
     """
     uploads, volumes = store, list[Path]()
     if allocation is not None:
         owner_key = allocation.storage_owner_key
-        uploads = BundleStore.for_owner(settings.DMS_HOME.root, owner_key)
+        uploads = StoreWithCachedResults.for_owner(settings.DMS_HOME.root, owner_key)
         volumes = _select_similar_folders(_list_own_volumes(allocation), store.read_entries(digest))
         for tree in get_copy_store(allocation.deployment.site).list_trees_mounted_by(owner_key)[:SOURCES_MAX]:
             yield from filter(None, map(TreeIndex(tree).read_chunk, list(missing)))
-    if uploads.root != store.root and uploads.root.exists():
-        for chunk in list(missing):
-            with suppress(MissingChunkError):
-                yield uploads.read(chunk)
+    if uploads.root != store.root:
+        yield from _read_chunks(uploads, missing)
+    if (cache := ResultsCache.beside(uploads)).root.parent.exists():
+        yield from _read_chunks(cache, missing)
+        yield from iter_rebuilt_chunks(store, digest, missing, (uploads, cache))
+        volumes += cache.root.parent.glob(f"{IDLE_PROJECTS}/*/files")
     # A node keeps only the tree of a mounted upload. Its next version has mostly the same chunks.
     for tree in (*uploads.list_trees()[:SOURCES_MAX], *volumes):
         if missing:
             yield from _read_same_paths(tree, store.read_entries(digest), missing.__contains__)
+
+
+def _read_chunks(source: BundleStore, missing: Collection[str]) -> Iterator[bytes]:
+    for chunk in list(missing) if source.root.exists() else ():
+        with suppress(MissingChunkError):
+            yield source.read(chunk)
 
 
 def _list_own_volumes(allocation: Allocation) -> list[Path]:

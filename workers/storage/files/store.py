@@ -5,6 +5,8 @@
         bundles/<digest>/index   the names of all chunks of a bundle, sorted, 32 bytes each
         bundles/<digest>/tree    its files, as containers mount them
         bundles/<digest>/sent-to-<site>  marks a bundle that another site has begun to fetch
+        bundles/<digest>/reads-cache  marks an upload that may lack chunks: see `workers.storage.cache.results`
+        bundles/<digest>/rebuilt  the shared chunks that were put together from results, instead of being uploaded
         bundles/<digest>/transient  marks a bundle that is deleted as soon as nothing uses it
         snapshots/               the results of running jobs: see `workers.storage.results.snapshots`
         begun/<volume>           the bundle whose files a volume has: see `workers.storage.files.seeds`
@@ -27,7 +29,7 @@ import uuid
 from bisect import bisect_left
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from itertools import accumulate
+from itertools import accumulate, groupby
 from pathlib import Path
 from typing import Self
 
@@ -47,10 +49,11 @@ from node.machine.rules.quantities import format_byte_size
 from node.volume.person_keys import split_keeper_id
 from node.workers.progress import ByteProgress, Reporter, ignore_progress
 from node.workers.stopping import raise_if_stopping
+from workers.storage.files.small_files import iter_rebuilt_chunks
 from workers.storage.site.chunks import StoredChunks
 from workers.storage.volume.folders import get_owner_folder
 
-INDEX, TREE, TRANSIENT = "index", "tree", "transient"
+INDEX, TREE, TRANSIENT, REBUILT = "index", "tree", "transient", "rebuilt"
 DIGEST_BYTES = 32
 # Each write checks the owner's limit, for which it lists the stores of the machine.
 WRITE_BATCH_BYTES = 4 << 20
@@ -117,7 +120,7 @@ class BundleStore:
         return sum(map(_read_store_size, stores))
 
     @classmethod
-    def for_bundle(cls, home: Path, owner_did: str, digest: str, node_did: str) -> BundleStore:
+    def for_bundle(cls, home: Path, owner_did: str, digest: str, node_did: str) -> Self:
         """Return the store that has a bundle for an owner: their own, or the one of this node, which all share."""
         own, shared = cls.for_owner(home, owner_did), cls.for_owner(home, node_did)
         return shared if not own.has_bundle(digest) and shared.has_bundle(digest) else own
@@ -161,20 +164,42 @@ class BundleStore:
 
     def has_chunk(self, digest: str) -> bool:
         """Say whether a chunk is on this disk, and keep it for a while."""
-        return _touch(self._locate_chunk(digest))
+        return _touch(self.locate_chunk(digest))
 
     def link_chunk(self, other: BundleStore | None, digest: str) -> bool:
         """Share a chunk on the disk with another store, and return whether that has it."""
-        if other is None or not other.has_chunk(digest):
-            return False
-        place = self._get_chunk_path(digest)
-        place.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        try:
-            place.hardlink_to(other.root / place.relative_to(self.root))
-        except FileExistsError, FileNotFoundError:  # another process has just stored or deleted it
-            return place.exists()
-        self._record_size(place.stat().st_size)
-        return True
+        return other is not None and other.has_chunk(digest) and self.link_chunks(other, [digest])
+
+    def link_chunks(self, other: BundleStore, digests: Iterable[str]) -> bool:
+        """Do the same for the chunks that this store lacks, without keeping them there. Return whether all are here."""
+        linked_bytes, has_all = 0, True
+        for folder, group in groupby(sorted(digests), lambda digest: digest[:2]):
+            (self.root / "parts" / folder).mkdir(mode=0o700, parents=True, exist_ok=True)
+            for digest in group:
+                place = self.locate_chunk(digest)
+                try:
+                    os.link(other.locate_chunk(digest), place)
+                    linked_bytes += os.stat(place).st_size  # noqa: PTH116
+                except FileExistsError, FileNotFoundError:
+                    has_all &= os.access(place, os.F_OK)
+        self._record_size(linked_bytes)
+        return has_all
+
+    def link_bundle(self, other: BundleStore, digest: str) -> None:
+        """Share a bundle on the disk with another store, if that has all of it."""
+        with _open_index(other.get_bundle_folder(digest) / INDEX) as index:
+            if index and self.link_chunks(other, _list_chunk_digests(index)):
+                with open_atomic_file(self.get_bundle_folder(digest) / INDEX) as file:
+                    _write(file, index[:])
+
+    def rebuild_shared_chunks(self, digest: str) -> None:
+        """Put together the missing chunks of an upload whose small files are results. Raise Refusal."""
+        shared = {entry.within[0] for entry in self.read_entries(digest) if entry.within}
+        missing = set(lacked := self.list_missing_chunks(shared))
+        self.add_missing(iter_rebuilt_chunks(self, digest, missing, [self]), missing)
+        if rebuilt := sorted(set(lacked) - missing):
+            with open_atomic_file(self.get_bundle_folder(digest) / REBUILT) as file:
+                _write(file, b"".join(map(bytes.fromhex, rebuilt)))
 
     def write_chunks(self, chunks: Mapping[str, bytes]) -> None:
         """Store chunks under the digests that the caller has computed."""
@@ -239,7 +264,7 @@ class BundleStore:
         for chunk, size in iter_chunk_sizes(self.read_entries(digest)):
             names.add(bytes.fromhex(chunk))
             try:
-                status = os.stat(place := self._locate_chunk(chunk))  # noqa: PTH116
+                status = os.stat(place := self.locate_chunk(chunk))  # noqa: PTH116
                 if status.st_mtime < stale_before:
                     os.utime(place)  # nobody may have asked for it, and a cleanup must not take it now
             except FileNotFoundError:
@@ -346,14 +371,16 @@ class BundleStore:
     def predict_missing_chunks(self, digest: str, site: str) -> list[str]:
         """Note that a site begins to fetch a bundle, and return the chunks that its last bundles did not have.
 
-        Those of the list come first. The others are left out unless all fit into one message with the document.
+        Those of the list come first. The others are left out unless all fit into one message with the document. So are
+        recent results, which that site has probably made.
         """
         marker = f"sent-to-{compute_chunk_digest(site.encode())[:32]}"
         others = set(self.list_bundle_digests()) - {digest}
-        times = {other: _read_last_use(self.get_bundle_folder(other) / marker) for other in others}
-        new = self._read_chunk_digests(digest)
-        for other in heapq.nlargest(RECENT_BUNDLES, filter(times.get, others), key=times.__getitem__):
-            new -= self._read_chunk_digests(other)
+        new = self._read_chunk_digests(digest) - self._read_chunk_digests(digest, REBUILT)
+        for name in (marker, TRANSIENT):
+            times = {other: _read_last_use(self.get_bundle_folder(other) / name) for other in others}
+            for other in heapq.nlargest(RECENT_BUNDLES, filter(times.get, others), key=times.__getitem__):
+                new -= self._read_chunk_digests(other)
         listing = [chunk for chunk in self.read_bundle(digest).list if chunk in new]
         with suppress(OSError):  # the disk may be full, or only the site's storage has a chunk
             (self.get_bundle_folder(digest) / marker).touch()
@@ -362,8 +389,8 @@ class BundleStore:
                 return [*listing, *new.difference(listing, [digest])]
         return listing
 
-    def _read_chunk_digests(self, digest: str) -> set[str]:
-        with _open_index(self.get_bundle_folder(digest) / INDEX) as index:
+    def _read_chunk_digests(self, digest: str, name: str = INDEX) -> set[str]:
+        with _open_index(self.get_bundle_folder(digest) / name) as index:
             return set(_list_chunk_digests(index))
 
     def get_bundle_folder(self, digest: str) -> Path:
@@ -372,16 +399,31 @@ class BundleStore:
 
     def list_trees(self) -> list[Path]:
         """Return the trees of the bundles, the last used first."""
-        names = sorted(
-            self.list_bundle_digests(), key=lambda name: -_read_last_use(self.get_bundle_folder(name) / INDEX)
-        )
+        names = sorted(self.list_bundle_digests(), key=self.read_use_time, reverse=True)
         return [tree for name in names if (tree := self.get_bundle_folder(name) / TREE).exists()]
+
+    def read_use_time(self, digest: str) -> float:
+        """Return when a bundle was last used; 0 if it is not complete."""
+        return _read_last_use(self.get_bundle_folder(digest) / INDEX)
 
     def drop_chunks(self, digest: str) -> None:
         """Delete the chunks of a bundle that no other bundle has: a node that got it elsewhere needs only its tree."""
-        with _open_index(self.get_bundle_folder(digest) / INDEX) as index:
-            for chunk in set(_list_chunk_digests(index)) - self._list_chunks_of_bundles(exclude=digest):
-                self._get_chunk_path(chunk).unlink(missing_ok=True)
+        for chunk in self._read_chunk_digests(digest) - self._list_chunks_of_bundles(exclude=[digest]):
+            self._get_chunk_path(chunk).unlink(missing_ok=True)
+
+    def give_up_chunks(self, digests: Collection[str], *, despite: Collection[str]) -> None:
+        """Delete the chunks of bundles, unless others have them than those in `despite`. They no longer count."""
+        chunks = set[str]().union(*map(self._read_chunk_digests, digests))
+        self._unlink_chunks(chunks - self._list_chunks_of_bundles(exclude={*digests, *despite}))
+
+    def _unlink_chunks(self, digests: Iterable[str]) -> None:
+        freed_bytes = 0
+        for path in map(self.locate_chunk, digests):
+            with suppress(FileNotFoundError):
+                size = os.stat(path).st_size  # noqa: PTH116
+                os.unlink(path)  # noqa: PTH108
+                freed_bytes += size
+        self._record_size(-freed_bytes)
 
     def mark_transient(self, digest: str) -> None:
         """Let `discard_transient_bundles` delete a complete bundle, instead of keeping it for a later upload."""
@@ -402,7 +444,7 @@ class BundleStore:
 
         A chunk that was used since `before` stays, because it may belong to a bundle that is not complete yet.
         """
-        chunks, stored, freed_bytes = set[str](), self.site_storage, 0
+        chunks, stored = set[str](), self.site_storage
         for digest in digests:
             chunks |= self._list_known_chunks(digest)
             if stored:
@@ -416,14 +458,9 @@ class BundleStore:
             for chunk in chunks - self._list_chunks_of_bundles()
             if _read_last_use(self._get_chunk_path(chunk)) <= before
         }
-        for path in map(self._get_chunk_path, unused):
-            with suppress(FileNotFoundError):
-                size = path.stat().st_size
-                path.unlink()
-                freed_bytes += size
+        self._unlink_chunks(unused)
         if stored:
             stored.drop_chunks(lambda chunk: chunk not in unused, before)
-        self._record_size(-freed_bytes)
 
     def _list_known_chunks(self, digest: str) -> set[str]:
         """Return the chunks of a bundle, as far as its list has arrived and is valid."""
@@ -459,7 +496,7 @@ class BundleStore:
         if stored:
             used = {*used, *self._clean_site_bundles(stored, used, before)}
         for name in self.list_bundle_digests():
-            if name not in used and _read_last_use(self.get_bundle_folder(name) / INDEX) < before:
+            if name not in used and self.read_use_time(name) < before:
                 (self.get_bundle_folder(name) / INDEX).unlink(missing_ok=True)
                 shutil.rmtree(self.get_bundle_folder(name), ignore_errors=True)
         for path in self.downloads_folder.glob("*-*"):
@@ -489,10 +526,10 @@ class BundleStore:
                     os.utime(index, (used_at, used_at))
         return staying
 
-    def _list_chunks_of_bundles(self, exclude: str = "") -> set[str]:
+    def _list_chunks_of_bundles(self, exclude: Collection[str] = ()) -> set[str]:
         """Return the chunks of all complete bundles. These may be more than a process can have open files."""
         chunks: set[str] = set()
-        for name in set(self.list_bundle_digests()) - {exclude}:
+        for name in set(self.list_bundle_digests()).difference(exclude):
             chunks |= self._read_chunk_digests(name)
         return chunks
 
@@ -504,10 +541,10 @@ class BundleStore:
             return []
 
     def _get_chunk_path(self, digest: str) -> Path:
-        return Path(self._locate_chunk(digest))
+        return Path(self.locate_chunk(digest))
 
-    def _locate_chunk(self, digest: str) -> str:
-        """Return the path as text: making a Path takes longer than looking at the file."""
+    def locate_chunk(self, digest: str) -> str:
+        """Return the path of a chunk as text: making a Path takes longer than looking at the file."""
         return f"{self.root}/parts/{_validate_digest(digest)[:2]}/{digest}"
 
     def _record_size(self, size: int, *, anew: bool = False) -> None:

@@ -237,6 +237,13 @@ class ResultsBuilder:
             else:
                 yield entry, b"".join(self.read_content(entry)) if 0 < entry.size <= SMALL_BYTES else b""
 
+    def iter_files(self, places: Sequence[str]) -> Iterator[tuple[str, BundleEntry]]:
+        """Yield the job's files with their absolute paths, given the place of each position."""
+        for path, entry in self.entries.items():
+            position, slash, below = path.partition(b"/")
+            if entry.type == FILE and position.isdigit():
+                yield places[int(position)] + os.fsdecode(slash + below), entry
+
     def measure_files(self) -> int:
         """Return the size of the job's files."""
         return sum(entry.size for path, entry in self.entries.items() if path[:1].isdigit())

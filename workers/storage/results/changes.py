@@ -11,7 +11,7 @@ from django.conf import settings
 
 from deployments.models import Allocation
 from deployments.spec.formats.bundle import compute_chunk_digest
-from deployments.spec.formats.entries import ROOT, BundleEntry
+from deployments.spec.formats.entries import FOLDER, ROOT, BundleEntry
 from deployments.spec.formats.results import GENERATED_FOLDERS
 from workers.storage.files.store import BundleStore, MissingChunkError
 
@@ -56,6 +56,15 @@ class ChangeFilter:
         return any(os.fsdecode(step) in GENERATED_FOLDERS for step in steps) or any(
             b"/".join(steps[: depth + 1]) in self.skipped for depth in range(len(steps))
         )
+
+    def list_uploads_in(self, place: str) -> dict[bytes, BundleEntry]:
+        """Return the uploaded files and links below an absolute path, by their paths from there."""
+        top = self.locate(place) + b"/"
+        return {
+            path.removeprefix(top): entry
+            for path, entry in self.uploaded.items()
+            if path.startswith(top) and entry.type != FOLDER
+        }
 
     def may_be_unchanged(self, path: bytes, size: int) -> bool:
         """Return whether the upload has a file of this path and size."""

@@ -120,7 +120,7 @@ class EarlierResults:
         return [
             (path, partial(self._open_archive, path, earlier, batch, mounted))
             for path in paths
-            for earlier, batch in pairwise([[], *_split_into_archives(self._list_uncorrected(path))])
+            for earlier, batch in pairwise([[], *_split_into_archives(self._list_entries_to_copy(path))])
         ]
 
     def iter_folder_entries(self) -> Iterator[BundleEntry]:
@@ -144,17 +144,20 @@ class EarlierResults:
     def _locate_top(self, path: str, folder: str) -> bytes:
         return os.fsencode(posixpath.relpath(_locate_path(self.allocation, path), folder))
 
-    def _list_uncorrected(self, path: str) -> list[BundleEntry]:
-        """Return the results of a path, without those that the owner has changed or deleted since."""
+    def _list_entries_to_copy(self, path: str) -> list[BundleEntry]:
+        """Return the results of a path, without those that the owner has changed or deleted since.
+
+        A large file that comes with the upload is not copied again. Small ones are, for the order of their ctimes.
+        """
         if (folder := self._find_merged_folder(path)) is None:
             return self.entries_by_path[path]
         top, uploaded = self._locate_top(path, folder), self._uploads.get(folder, {})
 
-        def is_corrected(result: BundleEntry) -> bool:
+        def is_left_out(result: BundleEntry) -> bool:
             below = _join_entry_path(top, result.path)
             upload, original = uploaded.get(below), self._changes.originals.get(os.fsdecode(below))
             if is_same_entry(result, upload) or below == ROOT:
-                return False
+                return _is_large(result)
             if self._is_superseded(below):
                 return True
             if upload is None:  # named results also have the files that the job has only got
@@ -167,7 +170,7 @@ class EarlierResults:
                 result.modified or "0"
             )
 
-        return [entry for entry in self.entries_by_path[path] if not is_corrected(entry)]
+        return [entry for entry in self.entries_by_path[path] if not is_left_out(entry)]
 
     def _is_superseded(self, path: bytes) -> bool:
         paths = self._superseded_paths

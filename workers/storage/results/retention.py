@@ -2,7 +2,7 @@
 
 import time
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from datetime import datetime
 from itertools import batched
 from pathlib import Path
@@ -16,6 +16,7 @@ from deployments.lifecycle.chain.selectors import list_open_waits
 from deployments.models import Allocation, AllocationAttempt, Array, MetricsSummary, ResultsVersion
 from deployments.rules.failures import CRASHES, Cause
 from deployments.rules.states import SHELL_OF
+from deployments.storage.cache.selectors import has_cache
 from deployments.storage.results.retention import (
     build_handed_over_filter,
     build_starting_point_filter,
@@ -24,10 +25,12 @@ from deployments.storage.results.retention import (
 )
 from deployments.storage.results.versions import list_job_versions
 from node.selectors import local_node
+from node.volume.caches import list_caches
 from node.wake import enqueue_on_commit, format_node_queue
 from node.workers.rules import is_on_worker_node
+from workers.storage.cache.results import ResultsCache
 from workers.storage.results.conversion import measure_archives
-from workers.storage.results.store import ResultsStore, delete_version_rows
+from workers.storage.results.store import Rescue, ResultsStore, delete_version_rows
 from workers.streams.log.retention import RetainedOutput, select_outputs_to_remove
 
 # An allocation that fails again and again keeps so many earlier versions, and its largest one.
@@ -143,11 +146,30 @@ def forget_lost_archives() -> None:
 
 
 def free_handed_over_versions() -> None:
-    """Delete this node's files of the results that have reached the host node or the job's site."""
+    """Move the results that have reached the host node or the job's site from this node's files to their caches."""
     versions = ResultsVersion.objects.filter(build_handed_over_filter())
     if is_on_worker_node():
         versions = versions.filter(allocation__node=local_node())
-    discard_bundles(group_bundles(versions))
+    discard_bundles(group_bundles(versions), _cache_project_results)
+
+
+def _cache_project_results(store: ResultsStore, digests: Collection[str]) -> None:
+    """Keep those of the versions that may come back with the next upload of their project."""
+    versions = ResultsVersion.objects.filter(digest__in=digests).exclude(
+        allocation__deployment__job__is_deleted=True
+    )
+    wanted = {
+        version.digest
+        for version in versions.select_related("allocation__owner", "allocation__deployment")
+        if ResultsStore.for_job(version.allocation).root == store.root
+        and has_cache(version.allocation)
+        and version.allocation.workload.bundles
+    }
+    if not wanted:
+        return
+    (cache := ResultsCache.beside(store)).keep_versions(store, wanted)
+    cache.drop_unused(store)
+    list_caches().filter(node=local_node(), folder=store.root.parent.name).update(measured_at=None)
 
 
 def group_bundles(versions: QuerySet[ResultsVersion]) -> Bundles:
@@ -170,10 +192,10 @@ def _load_with_owners(versions: QuerySet[ResultsVersion]) -> Iterable[ResultsVer
     )
 
 
-def discard_bundles(bundles: Bundles) -> None:
+def discard_bundles(bundles: Bundles, rescue: Rescue | None = None) -> None:
     """Free those of the bundles that this node has, and no longer needs."""
     for root, digests in bundles.items():
         store = ResultsStore(root)
         if present := list(filter(store.is_complete, digests)):
             # A chunk that was used since may belong to an upload that is not complete yet.
-            store.discard_unused(present, max(map(store.read_transient_time, present)) or time.time())
+            store.discard_unused(present, max(map(store.read_transient_time, present)) or time.time(), rescue)

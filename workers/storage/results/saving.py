@@ -4,8 +4,8 @@ import logging
 import os
 import posixpath
 import time
-from collections.abc import Callable, Iterator
-from contextlib import closing
+from collections.abc import Callable, Generator, Iterator, Mapping
+from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import PurePosixPath
 from typing import Final
@@ -15,7 +15,7 @@ from capabilities.rules.full_disk import find_disk_full_refusal, measure_free_by
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation
 from deployments.spec.formats.archives import BUFFER_BYTES, InvalidArchiveError, open_chunk_stream
-from deployments.spec.formats.entries import BundleEntry
+from deployments.spec.formats.entries import ROOT, BundleEntry
 from deployments.spec.formats.results import AttemptResults, Omission, OmissionKind
 from deployments.storage.results.versions import record_results
 from node.machine.rules.quantities import format_byte_size
@@ -102,20 +102,22 @@ def _write_version(
     """Store the bundle. Return what it has, its digest, and the paths that are not whole in it."""
     spec, store = allocation.parsed_spec, ResultsStore.for_job(allocation)
     lacking: list[str] = []
-    snapshots = ResultsStore(get_snapshot_folder(allocation))
+    snapshots, read_at_ns = ResultsStore(get_snapshot_folder(allocation)), time.time_ns()
     with ResultsBuilder(store, neighbor=snapshots) as builder, store.flush_meanwhile():
         collector = ResultsCollector(
             builder, store, alive, can_wait=can_wait, withheld=list_secret_paths(spec)
         )
+        folder = build_change_filter(allocation) if spec.keep_changes else None
         for position, path in enumerate(paths):
-            changes = None
-            if position == len(spec.named_results):
-                changes = builder.keep_only_changes(build_change_filter(allocation), collector.places)
+            changes, uploads = None, folder.list_uploads_in(path) if folder else {}
+            if folder and position == len(spec.named_results):
+                changes = builder.keep_only_changes(folder, collector.places)
+                uploads = {path: folder.uploaded[path] for path in folder.inherited - {ROOT}}
                 # A large download beside whole results must not keep the job from continuing.
                 if position and all(collector.places) and not lacking:
                     collector.limit_kind = OmissionKind.SKIPPED
             omissions_before = len(collector.omissions)
-            collector.add(executor, allocation.execution_id, path, changes)
+            collector.add(executor, allocation.execution_id, path, changes, uploads)
             if any(omission.is_loss for omission in collector.omissions[omissions_before:]):
                 lacking.append(collector.places[-1] or path)
         if all(collector.places[-1:]) and all(
@@ -125,6 +127,9 @@ def _write_version(
         digest = builder.finish(spec.results).digest if any(collector.places) else ""
     if digest:
         store.make_durable(digest)  # the execution is removed next
+    if spec.workload.bundles and (files := dict(builder.iter_files(collector.places))):
+        with suppress(ExecutorError):  # it only saves time
+            executor.remember_results(allocation.execution_id, files, read_at_ns)
     left = AttemptResults(builder.measure_files(), tuple(collector.places), tuple(collector.omissions))
     return left, digest, lacking
 
@@ -155,22 +160,25 @@ class ResultsCollector:
         self._size = self._missing = self._skipped = 0
 
     def add(
-        self, executor: Streams, execution_id: str, path: str, changes: ChangeFilter | None = None
+        self,
+        executor: Streams,
+        execution_id: str,
+        path: str,
+        changes: ChangeFilter | None = None,
+        uploads: Mapping[bytes, BundleEntry] | None = None,
     ) -> None:
-        """Add a file or folder of an execution, if it exists. An engine that does not answer is asked again."""
+        """Add a file or folder of an execution, if it exists. An engine that does not answer is asked again.
+
+        The `uploads` in it are results even if they are unchanged. If the executor knows that, they are not read.
+        """
         position, size = len(self.places), self._size
         for number in range(TRIES):
             try:
-                if changes:
-                    place, chunks, unchanged = executor.open_changes(
-                        execution_id, changes.folder, changes.is_skipped
-                    )
-                    self._builder.note_present(os.fsencode(f"{position}/{below}") for below in unchanged)
-                else:
-                    place, chunks = executor.open_archive(execution_id, path)
+                place, chunks, unread = self._open(executor, execution_id, path, changes, uploads or {})
                 self._builder.withhold(position, place, self._withheld)
                 with closing(chunks):
                     self._add_archive(position, place, chunks)
+                self._add_unread_uploads(position, place, unread)
                 self.places.append(place)
                 return
             except ExecutorError as error:
@@ -182,6 +190,41 @@ class ResultsCollector:
                     return
             self._alive("waiting for the engine, to store its results")
             sleep_unless_stopping(PAUSE_S)
+
+    def _open(
+        self,
+        executor: Streams,
+        execution_id: str,
+        path: str,
+        changes: ChangeFilter | None,
+        uploads: Mapping[bytes, BundleEntry],
+    ) -> tuple[str, Generator[bytes], dict[bytes, BundleEntry]]:
+        """Return the place, its archive, and the `uploads` that the archive lacks because they are unchanged."""
+        if changes or uploads:
+            folder, is_skipped = (
+                (changes.folder, changes.is_skipped)
+                if changes
+                else (posixpath.normpath(path), lambda _: False)
+            )
+            place, chunks, unchanged = executor.open_changes(execution_id, folder, is_skipped)
+            present = set(map(os.fsencode, unchanged))
+            unread = {below: entry for below, entry in uploads.items() if below in present}
+            if self._store.secure_content(unread.values()):
+                self._builder.note_present(b"%d/%b" % (len(self.places), below) for below in present)
+                return place, chunks, unread
+            chunks.close()
+        return *executor.open_archive(execution_id, path), {}
+
+    def _add_unread_uploads(self, position: int, place: str, unread: Mapping[bytes, BundleEntry]) -> None:
+        """Add files whose chunks the store has. They come last, so that a limit does not cost the job's own work."""
+        # Each folder comes before its content.
+        for below in sorted(unread):
+            if not (self._has_room_for_entry() and self._is_within_size_limit(unread[below].size)):
+                self._record_limit(f"the rest of {place} is", place)
+                return
+            entry = replace(unread[below], path=b"%d/%b" % (position, below), owner=None)
+            if self._builder.add_entry(entry):
+                self._size += entry.size
 
     def _stream_with_progress(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
         """Yield the chunks, and show meanwhile that the copy is alive: one file may take minutes."""
@@ -235,8 +278,7 @@ class ResultsCollector:
 
     def _admit_entry(self, path: bytes, size: int) -> bool:
         """Say whether the next entry is read. Raise ResultsLimitError if it is no use to read on."""
-        if len(self._builder.entries) > NUMBERS.results_max_count:
-            self._limit_reason = f"results may have {NUMBERS.results_max_count:,} files and folders"
+        if not self._has_room_for_entry():
             raise ResultsLimitError
         if self._builder.may_be_unchanged(path, size):
             return True  # a large upload must not use up the limit of the results
@@ -249,10 +291,20 @@ class ResultsCollector:
             raise ResultsLimitError
         return False
 
+    def _has_room_for_entry(self) -> bool:
+        if len(self._builder.entries) > NUMBERS.results_max_count:
+            self._limit_reason = f"results may have {NUMBERS.results_max_count:,} files and folders"
+            return False
+        return True
+
+    def _is_within_size_limit(self, size: int) -> bool:
+        if self._size + size > NUMBERS.results_max_bytes:
+            self._limit_reason = f"results may have {format_byte_size(NUMBERS.results_max_bytes)}"
+            return False
+        return True
+
     def _has_space(self, size: int) -> bool:
-        max_bytes = NUMBERS.results_max_bytes
-        if self._size + size > max_bytes:
-            self._limit_reason = f"results may have {format_byte_size(max_bytes)}"
+        if not self._is_within_size_limit(size):
             return False
         now = time.monotonic()
         if size > BUFFER_BYTES or now - self._disk_checked_at > CHECK_EVERY_S:

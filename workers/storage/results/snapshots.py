@@ -173,6 +173,7 @@ def _scan_execution(allocation: Allocation, builder: SnapshotBuilder, signatures
             request["signatures"] = [
                 compute_signature(f"{len(spec.named_results)}/{path}", status)
                 for path, status in executor.list_unchanged_files(execution_id, changes.folder).items()
+                if os.fsencode(path) not in changes.inherited
             ]
     command = ExecCommand(files=SCAN, withheld=list_secret_paths(spec))
     with closing(executor.open_terminal(execution_id, command)) as terminal:

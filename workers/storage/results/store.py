@@ -4,7 +4,7 @@ import json
 import os
 import threading
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from typing import Final, Self
 
@@ -13,7 +13,7 @@ from django.db.models import QuerySet
 
 from capabilities.config.numbers import NUMBERS
 from deployments.models import Allocation, ResultsVersion
-from deployments.spec.formats.bundle import FILES_VOLUME
+from deployments.spec.formats.bundle import FILES_VOLUME, iter_chunk_sizes
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, SIZE_MAX, BundleEntry
 from deployments.spec.formats.results import PATHS_FILE
 from deployments.storage.files.services import list_file_digests_in_use, list_rollback_file_digests
@@ -23,6 +23,7 @@ from node.selectors import local_node
 from node.workers.locks import hold_file_lock, try_lock_file
 from workers.storage.browse.flush import flush_folder
 from workers.storage.browse.tree import sync_file_system
+from workers.storage.cache.results import ResultsCache
 from workers.storage.files.store import BundleStore
 
 # Twice the default of `results_max_count`. A lower limit must not make stored versions unreadable.
@@ -31,6 +32,8 @@ WRITERS_LOCK: Final = "writers"
 FLUSH_PAUSE_S: Final = 0.1
 # So many are flushed one by one. Flushing the file system also waits for other programs, such as a game's download.
 FEW_CHUNKS: Final = 64
+# Gets the bundles that a store is about to delete.
+type Rescue = Callable[[ResultsStore, Collection[str]], None]
 
 
 class ResultsStore(BundleStore):
@@ -57,6 +60,14 @@ class ResultsStore(BundleStore):
             if isinstance(paths, list):
                 return list(map(str, paths))
         return None
+
+    def secure_content(self, entries: Iterable[BundleEntry]) -> bool:
+        """Say whether this disk has the chunks of uploaded files. Those in the cache are linked, because it may go."""
+        missing = {chunk for chunk, _ in iter_chunk_sizes(entries) if not self.has_chunk(chunk)}
+        try:
+            return not missing or self.link_chunks(ResultsCache.beside(self), missing)
+        except OSError:  # the cache is on another disk
+            return False
 
     def make_durable(self, digest: str) -> None:
         """Write a complete version to the disk. Otherwise a power cut could leave its row without its content."""
@@ -91,13 +102,15 @@ class ResultsStore(BundleStore):
         finally:
             os.close(folder)
 
-    def discard_unused(self, digests: Iterable[str], before: float) -> None:
+    def discard_unused(self, digests: Iterable[str], before: float, rescue: Rescue | None = None) -> None:
         """Delete those of the bundles that nothing needs, except for the chunks that were used since `before`."""
         if not (candidates := set(digests) - {""}):
             return
         # If a version is being written, it may have any of the chunks. The hourly cleanup then frees them.
         with self._lock_unless_written() as is_idle:
             if is_idle and (unused := candidates - list_file_digests_in_use() - list_rollback_file_digests()):
+                if rescue:
+                    rescue(self, unused)
                 self.discard_bundles(unused, before)
                 self._schedule_measurement()
 

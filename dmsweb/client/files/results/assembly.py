@@ -6,6 +6,7 @@
 4. Finish the large files. The links come last, so that nothing is written through one.
 """
 
+import json
 import os
 import sqlite3
 import stat
@@ -17,6 +18,7 @@ from itertools import zip_longest
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.bundle import compute_chunk_digest
 from deployments.spec.formats.entries import (
@@ -30,6 +32,7 @@ from deployments.spec.formats.entries import (
     quote_file_name,
 )
 from deployments.spec.formats.results_manifest import CHUNKS_PER_DOWNLOAD_MAX
+from dmsweb.client.files.downloaded_hashes import CheckedFile, DownloadedHashes
 from dmsweb.client.files.results.manifest import RemoteManifest
 from dmsweb.client.files.results.staging import StagingArea
 from dmsweb.client.reporting import ByteCounter
@@ -40,6 +43,8 @@ from workers.storage.browse.unpacker import require_spare_disk
 # A disk is about so many times faster than a line. Beyond that, a search among other files costs more than it saves.
 SEARCH_FACTOR: Final = 50
 SEARCH_MIN_BYTES: Final = 256 << 20
+# Looking at a file takes as long as reading so much.
+SEARCH_FILE_BYTES: Final = 64 << 10
 _SCHEMA: Final = """
     PRAGMA journal_mode = OFF;
     CREATE TABLE gaps (path, position, size, digest, chunk, start, mode, modified);
@@ -89,8 +94,13 @@ class _Gap(NamedTuple):
 class ResultsAssembler:
     """Stages one manifest, whose files are meant for `place`. Methods raise Refusal, FileOperationError and OSError."""
 
-    def __init__(self, manifest: RemoteManifest, area: StagingArea, place: Path) -> None:
-        self._manifest, self._area, self._place = manifest, area, place
+    def __init__(
+        self, manifest: RemoteManifest, area: StagingArea, place: Path, hashes: DownloadedHashes
+    ) -> None:
+        self._manifest, self._area, self._place, self._hashes = manifest, area, place, hashes
+        self._files: list[BundleEntry] = []
+        # A link changes the stamp by which the hashes know a file.
+        self._linked_chunks: dict[bytes, tuple[str, ...]] = {}
         # For a small file, pathlib would take longer than the disk.
         self._staged_top, self._local_top = bytes(area.root), bytes(place)
         self._has_local_files = os.path.lexists(place)
@@ -116,10 +126,19 @@ class ResultsAssembler:
                 raise OSError(f"the list of missing chunks cannot be written: {error}") from None
         return self._staged
 
+    def iter_staged_files(self) -> Iterator[CheckedFile]:
+        """Yield the assembled files with their places, as far as an upload could have them."""
+        # After a clash of names, a file may have the content of another entry.
+        for entry in () if self._staged.missing else self._files:
+            with suppress(FileNotFoundError):
+                yield _join(self._local_top, entry.path), os.lstat(_join(self._staged_top, entry.path)), entry
+
     def _plan_entries(self) -> Iterator[_Gap]:
         """Stage what needs no content from elsewhere, and yield the gaps of the other files."""
         for entry, is_uploaded in self._manifest.iter_entries():
             is_linked = False
+            if entry.chunks and len(self._files) < NUMBERS.files_max_count:
+                self._files.append(entry)
             try:
                 if entry.type == FOLDER:
                     mode = entry.mode | stat.S_IRWXU if entry.mode else 0o755
@@ -145,9 +164,15 @@ class ResultsAssembler:
                 stat.S_ISREG(status.st_mode)
                 and (status.st_size, status.st_mtime_ns)
                 == (entry.size, parse_mtime_ns(entry.modified or "0"))
-                and all(own == wanted for own, wanted in zip_longest(_iter_digests(local), entry.chunks))
+                and all(
+                    own == wanted
+                    for own, wanted in zip_longest(
+                        self._hashes.find_chunks(status) or _iter_digests(local), entry.chunks
+                    )
+                )
             ):
                 os.link(local, _join(self._staged_top, entry.path))
+                self._linked_chunks[local] = entry.chunks
                 self._staged.count_file(entry.size)
                 return True
         return False
@@ -195,7 +220,7 @@ class ResultsAssembler:
                 return
             path = file.removeprefix(self._local_top).lstrip(b"/")
             if not self._plan.execute("SELECT 1 FROM incomplete WHERE path = ?", (path,)).fetchone():
-                budget -= self._fill_from_file(file)
+                budget -= SEARCH_FILE_BYTES + self._fill_from_file(file)
 
     def _fill_from_file(self, file: bytes) -> int:
         """Copy those chunks of a local file that fill a gap, and return the number of bytes read."""
@@ -207,6 +232,10 @@ class ResultsAssembler:
         may_fit = self._plan.execute("SELECT 1 FROM gaps WHERE size IN (?, ?)", sizes).fetchone()
         if not (may_fit and stat.S_ISREG(status.st_mode) and os.access(file, os.R_OK)):
             return 0
+        if chunks := self._linked_chunks.get(file) or self._hashes.find_chunks(status):
+            query = "SELECT 1 FROM gaps WHERE size IN (?, ?) AND digest IN (SELECT value FROM json_each(?))"
+            if not self._plan.execute(query, (*sizes, json.dumps(chunks))).fetchone():
+                return 0
         for data in _iter_blocks(file):
             for gap in self._take_gaps("size = ? AND digest = ?", len(data), compute_chunk_digest(data)):
                 self._fill_gap(gap, data)

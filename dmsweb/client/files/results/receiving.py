@@ -2,10 +2,11 @@
 
 import os
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import IO, Final
 
+from dmsweb.client.files.downloaded_hashes import DownloadedHashes
 from dmsweb.client.files.results.assembly import ResultsAssembler, Retry, StagedResults
 from dmsweb.client.files.results.manifest import RemoteManifest
 from dmsweb.client.files.results.placement import Destination, Origin, PlacementReport, ResultsPlacer
@@ -51,12 +52,16 @@ def receive_manifest(
 ) -> tuple[StagedResults, list[str]]:
     """Stage and place stored results. Return their totals, and the sentences of `place_download`."""
     session, header = manifest.session, manifest.header
-    with stage_download(destination, header.path) as area:
-        earlier_results = iter_downloaded_files(session.home, destination.place)
-        staged = ResultsAssembler(manifest, area, destination.place).assemble(earlier_results, retry)
-        uploaded = staged.uploaded if header.knows_upload else None
-        origin = Origin(job_id=job_id, attempt=header.attempt, path=header.path, uploaded=uploaded)
-        return staged, place_download(session, area, origin, destination)
+    with closing(DownloadedHashes(session.home)) as hashes:
+        with stage_download(destination, header.path) as area:
+            earlier_results = iter_downloaded_files(session.home, destination.place)
+            assembler = ResultsAssembler(manifest, area, destination.place, hashes)
+            staged, files = assembler.assemble(earlier_results, retry), list(assembler.iter_staged_files())
+            uploaded = staged.uploaded if header.knows_upload else None
+            origin = Origin(job_id=job_id, attempt=header.attempt, path=header.path, uploaded=uploaded)
+            displaced = place_download(session, area, origin, destination)
+        hashes.record(files)
+    return staged, displaced
 
 
 def place_download(

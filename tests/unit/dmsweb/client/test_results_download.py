@@ -18,6 +18,8 @@ from deployments.spec.formats.bundle import encode_chunk_frames
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, ROOT
 from deployments.spec.formats.results_manifest import ManifestHeader
 from dmsweb.cli.common.output import Output
+from dmsweb.client.files import downloaded_hashes
+from dmsweb.client.files.results import assembly
 from dmsweb.client.files.results.downloader import ResultsDownloader
 from dmsweb.client.files.results.mapping import ResultMapping
 from dmsweb.client.files.scan import scan_into_bundle
@@ -211,3 +213,14 @@ def test_file_is_renamed_as_mapped_and_a_missing_path_is_reported(
     assert site.download("none") == (False, True)
     assert "none did not come back: it was not there" in capfd.readouterr().err
     assert [ResultMapping.parse(text).here for text in ("/srv/out/", "a/out")] == [Path("out"), Path("a/out")]
+
+
+def test_earlier_results_are_not_read_again(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(downloaded_hashes, "has_reliable_change_times", lambda place, device: True)
+    site.write({"out/1.pt": A + B, "out/last.pt": C + C})
+    site.download()
+    read, iter_blocks = list[bytes](), assembly._iter_blocks
+    monkeypatch.setattr(assembly, "_iter_blocks", lambda file: read.append(file) or iter_blocks(file))  # type: ignore[func-returns-value]
+    for name in ("2.pt", "last.pt"):
+        site.write({f"out/{name}": os.urandom(2 * BUNDLE_CHUNK_BYTES)})
+        assert site.download() == (True, True) and not read

@@ -31,17 +31,19 @@ OpenArchive = Callable[[str], Generator[bytes]]
 
 
 def open_changes_archive(
-    folder: ProjectFolder, name: str, is_skipped: Callable[[str], bool], open_archive: OpenArchive
+    folder: ProjectFolder, top: str, name: str, is_skipped: Callable[[str], bool], open_archive: OpenArchive
 ) -> tuple[Generator[bytes], list[str]] | None:
-    """Return a tar archive of the changes, with `name` at its top, and the uploaded paths that remain without any.
+    """Return a tar archive of the changes in the folder `top`, called `name`, and the uploaded paths without any.
 
-    Return None if the engine has to read everything.
+    Those paths, and the ones that the functions get, begin at `top`. Return None if the engine has to read everything.
     """
     try:
         comparison = folder.compare()
-        if TOP in comparison.changed:
+        if TOP in comparison.changed or top not in comparison.folders:
             return None
-        changes = _list_changes(folder, comparison, is_skipped)
+        if top != TOP:
+            folder, comparison = folder.narrow_to(top), comparison.narrow_to(top)
+        changes = _list_changes(folder, comparison, is_skipped, with_all_folders=top != TOP)
     except OSError:  # as for a path that is too long
         return None
     closed = [path for path, status in changes.items() if status is None]
@@ -54,11 +56,17 @@ def open_changes_archive(
 
 
 def _list_changes(
-    folder: ProjectFolder, comparison: Comparison, is_skipped: Callable[[str], bool]
+    folder: ProjectFolder,
+    comparison: Comparison,
+    is_skipped: Callable[[str], bool],
+    *,
+    with_all_folders: bool,
 ) -> dict[str, os.stat_result | None]:
     """Return the changed paths after the folders above them. Those that the engine has to read have no status."""
     owner = tuple(comparison.stamps.owner)
     changes: dict[str, os.stat_result | None] = {TOP: comparison.folders[TOP]}
+    if with_all_folders:  # a part of the project is a result as a whole
+        changes |= comparison.folders
     for top in comparison.changed:
         for above in map(str, reversed(PurePosixPath(top).parents)):
             changes[above] = comparison.folders[above]

@@ -3,6 +3,7 @@
     files/        what a job's container has as its working folder
     stamps.json   the `Stamps` of those files
     origin.json   its `Origin`
+    results.json  what its last job has written: see `adoption`
 
 A job can set the size and the modification time of a file, but not its ctime, which every change moves. So a file with
 the recorded inode and ctime is still the uploaded one, and nobody has to read it. The engine writes the files, because
@@ -17,9 +18,9 @@ import stat
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from capabilities.rules.atomic_files import write_atomically
 from deployments.spec.formats.entries import FOLDER, NS, ROOT, BundleEntry
@@ -31,6 +32,9 @@ from workers.executors.docker.rules.documents import NewContainer, NewMount
 from workers.executors.order import ContainerView, ProjectUpload
 from workers.executors.process.shim import read_boot_id
 from workers.storage.files.removal import remove_folder
+
+if TYPE_CHECKING:
+    from _typeshed import DataclassInstance
 
 # The label of a container, with the name of its copy.
 PROJECT: Final = f"{LABEL}.project"
@@ -87,6 +91,22 @@ class Comparison:
     folders: dict[str, os.stat_result] = field(default_factory=dict)
     changed: list[str] = field(default_factory=list)
 
+    def narrow_to(self, folder: str) -> Comparison:
+        """Return the part in one of the `folders`, with paths that begin there. It has no stamps of paths."""
+        prefix = f"{folder}/"
+
+        def select(statuses: Mapping[str, os.stat_result]) -> dict[str, os.stat_result]:
+            return {
+                path[len(prefix) :]: status for path, status in statuses.items() if path.startswith(prefix)
+            }
+
+        return Comparison(
+            replace(self.stamps, paths={}),
+            select(self.unchanged),
+            {TOP: self.folders[folder]} | select(self.folders),
+            [path[len(prefix) :] for path in self.changed if path.startswith(prefix)],
+        )
+
     def has_version(self, path: str, version: str) -> bool:
         """Say whether a path still has this version."""
         status = self.unchanged.get(path) or self.folders.get(path)
@@ -102,23 +122,35 @@ class ProjectFolder:
         self.root = root
         self.files = root / "files"
 
+    def narrow_to(self, folder: str) -> ProjectFolder:
+        """Return a view for reading, whose paths begin at a folder of the copy."""
+        view = ProjectFolder(self.root)
+        view.files = self.files / folder
+        return view
+
     def read_origin(self) -> Origin | None:
         """Return whose project it is, or None if that is lost."""
-        return _read_record(self.root / "origin.json", Origin)
+        return read_record(self.root / "origin.json", Origin)
 
     def write_origin(self, origin: Origin) -> None:
         """Store whose project it is."""
-        _write_record(self.root / "origin.json", origin)
+        write_record(self.root / "origin.json", origin)
 
     def forget_origin(self) -> None:
         """Keep every later job from getting the copy."""
         (self.root / "origin.json").unlink(missing_ok=True)
 
+    def read_stamps(self) -> Stamps:
+        """Return the stamps; empty ones if they are lost, or from an earlier boot."""
+        stamps = read_record(self.root / "stamps.json", Stamps)
+        return stamps if stamps and stamps.boot_id == read_boot_id() else Stamps()
+
+    def write_stamps(self, stamps: Stamps) -> None:
+        write_record(self.root / "stamps.json", stamps)
+
     def compare(self) -> Comparison:
         """Find out what has changed since the copy. A folder that the site cannot read counts as changed."""
-        stamps = _read_record(self.root / "stamps.json", Stamps)
-        if stamps is None or stamps.boot_id != read_boot_id():
-            stamps = Stamps()
+        stamps = self.read_stamps()
         comparison, waiting = Comparison(stamps), [(TOP, self.files.lstat())]
         while waiting:
             path, status = waiting.pop()
@@ -142,8 +174,7 @@ class ProjectFolder:
         """Return the content of a folder. None if it is the job's own, or has attributes that no copy would undo."""
         with suppress(OSError):
             if stamps.has_folder_at(path) and (
-                stamps.match(path, status)
-                or set(os.listxattr(self.files / path, follow_symlinks=False)) <= {"security.selinux"}
+                stamps.match(path, status) or not has_attributes(self.files / path)
             ):
                 return self._list_children(path, status)
         return None
@@ -209,8 +240,7 @@ class ProjectFolder:
                     paths[path] = (status.st_ino, status.st_ctime_ns, version)
                     newest_ns = max(newest_ns, status.st_ctime_ns)
         top = self.files.lstat()
-        stamps = Stamps(read_boot_id(), user, (top.st_uid, top.st_gid), paths)
-        _write_record(self.root / "stamps.json", stamps)
+        self.write_stamps(Stamps(read_boot_id(), user, (top.st_uid, top.st_gid), paths))
         # A change within the same tick would keep the ctime.
         time.sleep(max(0, min(TICK_NS, newest_ns + TICK_NS - time.time_ns())) / NS)
 
@@ -277,7 +307,7 @@ class LentProject:
     def update(self, inside: ContainerView, unpack: Callable[[Iterator[bytes]], object]) -> None:
         """Bring the folder up to date. `unpack` gives an archive to the container that has it."""
         versions = {
-            os.fsdecode(entry.path): _describe_version(entry, self.upload.resolve_owner(entry, inside.user))
+            os.fsdecode(entry.path): describe_version(entry, self.upload.resolve_owner(entry, inside.user))
             for entry in self.entries
         }
         outdated = {path for path, version in versions.items() if not self.present.has_version(path, version)}
@@ -289,10 +319,15 @@ class LentProject:
         self.folder.record_copy(self.present, {path: versions[path] for path in outdated}, top_owner)
 
 
-def _describe_version(entry: BundleEntry, owner: tuple[int, int]) -> str:
+def describe_version(entry: BundleEntry, owner: Sequence[int]) -> str:
     """Return a text that begins with the type, and differs for another owner, mode, time or content."""
     content = "".join(entry.chunks) or entry.to.hex()
     return f"{entry.type} {owner[0]}:{owner[1]} {entry.mode} {entry.modified} {content}"
+
+
+def has_attributes(path: Path) -> bool:
+    """Say whether a file or folder has extended attributes, which no upload has. Raise OSError."""
+    return not set(os.listxattr(path, follow_symlinks=False)) <= {"security.selinux"}
 
 
 def _remove_path(path: Path) -> bool:
@@ -310,12 +345,12 @@ def _remove_tree(folder: Path) -> None:
         remove_paths_as_root(folder.parent, [folder.name])
 
 
-def _read_record[Record](path: Path, kind: type[Record]) -> Record | None:
+def read_record[Record](path: Path, kind: type[Record]) -> Record | None:
     try:
         return kind(**json.loads(path.read_bytes()))
     except OSError, ValueError, TypeError:
         return None
 
 
-def _write_record(path: Path, record: Origin | Stamps) -> None:
-    write_atomically(path, json.dumps({name: getattr(record, name) for name in record.__slots__}))
+def write_record(path: Path, record: DataclassInstance) -> None:
+    write_atomically(path, json.dumps({part.name: getattr(record, part.name) for part in fields(record)}))

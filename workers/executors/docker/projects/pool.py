@@ -13,22 +13,30 @@ import os
 import posixpath
 import time
 import uuid
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path, PurePosixPath
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
+from deployments.spec.formats.entries import BundleEntry
 from node.volume.rules import JOB_CACHE_VOLUME
 from node.workers.locks import hold_file_lock_if_free, hold_file_lock_when_free
 from node.workers.stopping import Interrupted, sleep_unless_stopping
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.archive import open_container_archive
 from workers.executors.docker.engine import Engine
+from workers.executors.docker.projects.adoption import (
+    adopt_written_files,
+    forget_written_files,
+    record_written_files,
+)
 from workers.executors.docker.projects.changes import open_changes_archive
 from workers.executors.docker.projects.conditions import can_mount_project, can_site_enter
 from workers.executors.docker.projects.folder import (
+    LISTED_MAX,
     PROJECT,
     LentProject,
     Origin,
@@ -36,9 +44,9 @@ from workers.executors.docker.projects.folder import (
 )
 from workers.executors.docker.rules.documents import Container
 from workers.executors.order import ExecutionRequest
+from workers.storage.cache.folders import IDLE_PROJECTS
 
 logger = logging.getLogger(__name__)
-IDLE: Final = "projects"
 IDLE_MAX: Final = 4
 SAMPLE_SIZE: Final = 32
 LOCK_RETRY_S: Final = 0.02
@@ -67,9 +75,9 @@ class ProjectPool:
         if not (entries and can_site_enter(self._engine, entries[0])):
             yield None
             return
-        # Digests are random, so the lowest ones are a fair sample, and the same for a similar project.
-        sample = heapq.nsmallest(SAMPLE_SIZE, {chunk for entry in entries for chunk in entry.chunks})
-        origin = Origin(str(cache.with_name(IDLE)), str(upload.bundle_folder), sample)
+        origin = Origin(
+            str(cache.with_name(IDLE_PROJECTS)), str(upload.bundle_folder), _sample_chunks(entries)
+        )
         folder = ProjectFolder(self._lent / name)
         with hold_file_lock_when_free(self._get_lock(name), partial(sleep_unless_stopping, LOCK_RETRY_S)):
             if folder.root.exists() and self._is_mounted(folder):
@@ -93,12 +101,36 @@ class ProjectPool:
             else:
                 folder.root.mkdir(mode=0o700)
         (folder.root / RETURNING).unlink(missing_ok=True)
+        forget_written_files(folder)
         folder.files.mkdir(exist_ok=True)
         folder.write_origin(origin)
 
     def _is_copy_returning(self, origin: Origin) -> bool:
         returning = (ProjectFolder(marker.parent) for marker in self._lent.glob(f"*/{RETURNING}"))
         return any(_count_shared_samples(folder, origin) for folder in returning)
+
+    def remember_results(
+        self, container: Container, files: Mapping[str, BundleEntry], read_at_ns: int
+    ) -> None:
+        """Let the folder of an ended container keep these files, by their absolute paths, when it is taken back."""
+        folder, target = self._find_mounted_folder(container)
+        if folder is None or container["State"].get("Status") != "exited":
+            return
+        # A file that was read at a mount inside the folder is not the one that the folder has there.
+        destinations = (f"{mount['Destination']}/" for mount in container.get("Mounts") or ())
+        top = f"{target}/"
+        nested = tuple(place for place in destinations if place.startswith(top) and place != top)
+        entries = {
+            path.removeprefix(top): entry
+            for path, entry in files.items()
+            if path.startswith(top) and not f"{path}/".startswith(nested)
+        }
+        if 0 < len(entries) <= LISTED_MAX and (origin := folder.read_origin()):
+            with suppress(OSError):  # then the next start copies them
+                record_written_files(folder, entries, read_at_ns)
+                # The next upload may have them or not, and finds the folder either way.
+                sample = {*origin.sample, *_sample_chunks(entries.values())}
+                folder.write_origin(replace(origin, sample=sorted(sample)))
 
     @contextmanager
     def take_back(self, container: Container) -> Iterator[None]:
@@ -118,7 +150,7 @@ class ProjectPool:
             self._discard(root)
 
     def _list_idle_roots(self, person_folder: str) -> list[Path]:
-        return list(self._home.glob(f"work/volumes/{person_folder}/{JOB_CACHE_VOLUME}/{IDLE}/*"))
+        return list(self._home.glob(f"work/volumes/{person_folder}/{JOB_CACHE_VOLUME}/{IDLE_PROJECTS}/*"))
 
     def sweep(self) -> None:
         """Take back the copies whose containers are gone, and delete those that wait in vain."""
@@ -130,7 +162,7 @@ class ProjectPool:
                 self._release(ProjectFolder(self._lent / name))
 
     def _release(self, folder: ProjectFolder) -> None:
-        """Let a folder that no container has wait for the next job, without what its own job has written."""
+        """Let a folder that no container has wait for the next job, with the upload and the stored results."""
         try:
             with hold_file_lock_if_free(self._get_lock(folder.root.name)) as is_free:
                 if is_free and folder.root.exists() and not self._is_mounted(folder):
@@ -141,6 +173,7 @@ class ProjectPool:
     def _keep_or_remove(self, folder: ProjectFolder) -> None:
         origin = folder.read_origin()
         with suppress(OSError):  # the person's cache has been cleared, or is on another disk
+            adopt_written_files(folder)
             if origin and Path(origin.bundle_folder).exists() and folder.reset().unchanged:
                 idle = Path(origin.idle_folder)
                 idle.mkdir(mode=0o700, exist_ok=True)
@@ -198,18 +231,27 @@ class ProjectPool:
         """Do as `open_changes_archive` for a path of a container. None if the engine has to read everything."""
         folder, target = self._find_mounted_folder(container)
         # While a job runs, it could replace a folder with a link to any place of the machine.
-        if folder is None or target != path or container["State"].get("Status") not in ("exited", "created"):
+        if folder is None or container["State"].get("Status") not in ("exited", "created"):
             return None
-        destinations = (PurePosixPath(mount["Destination"]) for mount in container.get("Mounts") or ())
+        destinations = [PurePosixPath(mount["Destination"]) for mount in container.get("Mounts") or ()]
+        above = filter(PurePosixPath(path).is_relative_to, destinations)
+        if max(above, key=lambda place: len(place.parts), default=None) != PurePosixPath(target):
+            return None
         nested = (place.relative_to(path) for place in destinations if PurePosixPath(path) in place.parents)
         if not all(is_skipped(bytes(place)) for place in nested):
             return None
         return open_changes_archive(
             folder,
+            posixpath.relpath(path, target),
             posixpath.basename(path),
             lambda below: is_skipped(os.fsencode(below)),
             lambda below: open_container_archive(self._engine, container, f"{path}/{below}")[1],
         )
+
+
+def _sample_chunks(entries: Iterable[BundleEntry]) -> list[str]:
+    """Digests are random, so the lowest ones are a fair sample, and the same for a similar project."""
+    return heapq.nsmallest(SAMPLE_SIZE, {chunk for entry in entries for chunk in entry.chunks})
 
 
 def _list_idle_copies(idle: Path) -> list[Path]:
