@@ -5,15 +5,20 @@
     loop-ray          the same                                 Ray Jobs, with a cached environment
     loop-own-files    5,000 files                              500 files
     loop-own-data     500 files and 2 GB                       500 files
+    loop-own-results  twenty earlier runs of 100 MB each       the first run in a folder
     loop-first        PyTorch and transformers, empty cache    Ray Jobs with its defaults (pip), and with uv
     loop-home         500 files, another home                  the same three commands over ssh, on that line
     loop-home-files   5,000 files                              500 files
     loop-home-data    500 files and 2 GB                       500 files
+    loop-home-results twenty earlier runs, on a fast line      the first run in a folder
     loop-offline      500 files, a pool with an offline site   a second laptop, whose pool lacks that site
 
 The ways of a figure run in turns, after a first run that sends the files and installs one small package. The line
 between homes has 50 Mbit/s and a round trip of 40 ms. The goal there is against ssh with its defaults, which connects
 anew for each of the three commands. The rows `-shared-ssh` compare with one connection that stays open (ControlMaster).
+
+In the figures with earlier runs, the project has five files, and each turn adds 100 MB more. The rows `-named` have
+`--results out`.
 
 `ray job submit` shows a line long after the script has printed it, so `loop-ray-printed` goes by the script's clock.
 
@@ -32,6 +37,7 @@ import traceback
 import zipfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -61,10 +67,11 @@ PACKAGE = "alpha"
 FIRST_RUN_ROUNDS = min(2, ROUNDS)
 TRAINING_WHEELS = Wheels((TORCH, "transformers"))
 TRAINING_IMPORTS = "import torch\nfrom transformers import GPT2LMHeadModel"
+EARLIER_RUNS, CHECKPOINT_BYTES, FEW_MODULES = 20, 100_000_000, 3
 # The number of modules, and the MiB of data.
 SIZES = {"small": (500, 0), "files": (5000, 0), "data": (500, DATA_MIB)}
-OWN_FIGURES = ("loop-own", "loop-ray", "loop-own-files", "loop-own-data", "loop-first")
-HOME_FIGURES = ("loop-home", "loop-home-files", "loop-home-data", "loop-offline")
+OWN_FIGURES = ("loop-own", "loop-ray", "loop-own-files", "loop-own-data", "loop-own-results", "loop-first")
+HOME_FIGURES = ("loop-home", "loop-home-files", "loop-home-data", "loop-home-results", "loop-offline")
 
 
 class LoopBench:
@@ -193,6 +200,27 @@ def _compare_with_small_project(bench: LoopBench, laptop: HomeSite, size: str, f
     return _compare(figure, *_time_in_turns(ways), first_line_bar=LARGE_BAR, prompt_bar=LARGE_BAR)
 
 
+def _compare_with_new_folder(bench: LoopBench, laptop: HomeSite, figure: str) -> list[Result]:
+    def create_project() -> Project:
+        folder = Path(tempfile.mkdtemp(dir=bench.folder), "project")
+        project = Project(folder, f"import {PACKAGE}", CHECKPOINT_BYTES)
+        project.write_files([PACKAGE], modules=FEW_MODULES)
+        return project
+
+    used, named = create_project(), ("--results", "out")
+    for _ in range(EARLIER_RUNS):
+        time_dms_run(laptop, replace(used, pause_s=0))
+    ways: dict[str, Callable[[], Timing]] = {
+        "used": lambda: time_dms_run(laptop, used),
+        "new": lambda: time_dms_run(laptop, create_project()),
+        "used, named": lambda: time_dms_run(laptop, used, *named),
+        "new, named": lambda: time_dms_run(laptop, create_project(), *named),
+    }
+    ours, first, ours_named, first_named = map(Timing.compute_median, take_turns(ROUNDS, ways))
+    compare = partial(_compare, first_line_bar=LARGE_BAR, prompt_bar=LARGE_BAR)
+    return [*compare(figure, ours, first), *compare(f"{figure}-named", ours_named, first_named)]
+
+
 def _compare_with_ssh(bench: LoopBench, laptop: HomeSite, lender: HomeSite, figure: str) -> list[Result]:
     project, config = bench.provide_project("small"), bench.folder / "ssh-config"
     plain = f"ssh -F {config} -o LogLevel=ERROR"
@@ -242,6 +270,7 @@ def _measure_on_own_machine(bench: LoopBench) -> None:
         bench.measure("loop-ray", partial(_compare_with_ray, bench, laptop))
         for size in ("files", "data"):
             bench.measure(f"loop-own-{size}", partial(_compare_with_small_project, bench, laptop, size))
+        bench.measure("loop-own-results", partial(_compare_with_new_folder, bench, laptop))
         bench.measure("loop-first", partial(_compare_first_runs, bench, laptop))
 
 
@@ -255,6 +284,7 @@ def _measure_in_another_home(bench: LoopBench) -> None:
         if "loop-home-data" in bench.figures:
             with bench.survive_failure("loop-home-data"):  # the slow line would need six minutes for this
                 time_dms_run(laptop, bench.provide_project("data"))
+        bench.measure("loop-home-results", partial(_compare_with_new_folder, bench, laptop))
         slow_down_lines(laptop.testbed, delay_ms=HOME_ROUND_TRIP_MS / 2, rate_mbit=HOME_RATE_MBIT)
         bench.measure("loop-home", partial(_compare_with_ssh, bench, laptop, lender))
         bench.measure("loop-offline", partial(_compare_with_whole_pool, bench, sites))

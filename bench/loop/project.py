@@ -22,6 +22,9 @@ print("edit {edit}", time.monotonic(), flush=True)
 os.makedirs("out", exist_ok=True)
 with open("out/result.txt", "w") as file:
     file.write("edit {edit}")
+if {checkpoint_bytes}:
+    with open("out/{edit}.pt", "wb") as file:
+        file.write(os.urandom({checkpoint_bytes}))
 """
 
 
@@ -52,6 +55,9 @@ class Project:
 
     folder: Path
     imports: str
+    # Each run adds a file of this size.
+    checkpoint_bytes: int = 0
+    pause_s: float = PAUSE_S
 
     def write_files(self, requirements: Sequence[str], *, modules: int, data_mib: int = 0) -> None:
         """Create the project. No two files are alike, so none is stored or sent in the place of another."""
@@ -70,9 +76,10 @@ class Project:
         self, command: Sequence[str], environment: Mapping[str, str], results: Path | None
     ) -> Timing:
         """Edit the script and type the command. Fail unless the edit has run, and its result is in `results`."""
-        time.sleep(PAUSE_S)
+        time.sleep(self.pause_s)
         edit = secrets.token_hex(4)
-        (self.folder / "train.py").write_text(SCRIPT.format(imports=self.imports, edit=edit))
+        script = SCRIPT.format(imports=self.imports, edit=edit, checkpoint_bytes=self.checkpoint_bytes)
+        (self.folder / "train.py").write_text(script)
         output, printed_s, first_line_s = [], 0.0, None
         started_at = time.monotonic()
         with subprocess.Popen(

@@ -13,9 +13,9 @@ from bench.work import FLOOR
 from dmsweb.testbed.site import build_home_environment
 
 
-def time_dms_run(laptop: HomeSite, project: Project) -> Timing:
+def time_dms_run(laptop: HomeSite, project: Project, *options: str) -> Timing:
     """Type `dms run train.py`, without the programs with which a test-bed enters a machine."""
-    command, _ = BenchSite.build_command(laptop, ("run", "train.py"))
+    command, _ = BenchSite.build_command(laptop, ("run", *options, "train.py"))
     with laptop.namespace.entered():
         return project.time_run(
             command, build_home_environment(laptop.machine, laptop.code), project.folder / "out"
