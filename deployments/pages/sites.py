@@ -195,7 +195,10 @@ def _compare_bids(
         parts = [body["allocations"][item]["resources"] for item in body["nodes"][name]["allocations"]]
         needed[name] = sum_resource_amounts([Resources.parse(part) for part in parts])
     results = compare_bids(
-        to_priced_bids(offers), needed, weights, DatasetLocality(load_version_ensemble(deployment.version_id))
+        to_priced_bids(offers),
+        needed,
+        weights,
+        DatasetLocality(load_version_ensemble(deployment.version_id), deployment.owner),
     )
     return {
         bid.pk: tuple(

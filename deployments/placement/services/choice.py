@@ -12,6 +12,7 @@ from django.db.models import F, Q, Window
 from django.db.models.functions import RowNumber
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.models import Identity
 from capabilities.rules.refusal import Reason
 from deployments.lifecycle.version.selectors import load_scaled_ensemble
 from deployments.models import Bid, BidRequest, Part
@@ -39,6 +40,7 @@ from deployments.placement.matching import (
 from deployments.rules.failures import PLACE_LOST
 from deployments.rules.reasons import ReasonLine, build_reason_line
 from deployments.rules.states import Desired
+from deployments.spec.ensemble.job_defaults import RUN_FOLDER
 from deployments.spec.ensemble.model import EdgeSpec, Ensemble
 from deployments.spec.ensemble.replica_expansion import list_spread_node_groups
 from deployments.storage.dataset.selectors import DatasetLocality
@@ -196,11 +198,14 @@ def _build_round_problem(
     # Placed ensemble nodes are in the problem with their node as the only bid: edges and `spread` concern them too.
     placed_nodes = _load_placed_nodes(request, names) if len(names) < len(ensemble.nodes) else {}
     priced = to_priced_bids(offered) + [PricedBid(*item) for item in placed_nodes.items()]
+    owner = request.deployment.owner if request.deployment and RUN_FOLDER in ensemble.metadata else None
     return (
         names,
         placed_nodes,
         priced,
-        build_placement_problem(ensemble, names, priced, request.links, placed_nodes=placed_nodes),
+        build_placement_problem(
+            ensemble, names, priced, request.links, placed_nodes=placed_nodes, owner=owner
+        ),
     )
 
 
@@ -252,6 +257,7 @@ def build_placement_problem(
     links: Sequence[LinkMeasure] = (),
     *,
     placed_nodes: Iterable[str] = (),
+    owner: Identity | None = None,
 ) -> PlacementProblem:
     """Return the placement problem for the ensemble nodes `names` and these bids; `links` are the measurements.
 
@@ -262,7 +268,7 @@ def build_placement_problem(
     return PlacementProblem(
         [NodeDemand(name, _compute_demand_units(ensemble, name)) for name in names]
         + [NodeDemand(name) for name in placed_nodes],
-        _compute_offer_costs(ensemble, priced, peers),
+        _compute_offer_costs(ensemble, priced, peers, owner),
         edges=tuple(
             edge
             for edge in ensemble.edges
@@ -326,7 +332,7 @@ def _load_bidding_peers(priced: Iterable[PricedBid]) -> dict[str, Peer]:
 
 
 def _compute_offer_costs(
-    ensemble: Ensemble, priced: Sequence[PricedBid], peers: Mapping[str, Peer]
+    ensemble: Ensemble, priced: Sequence[PricedBid], peers: Mapping[str, Peer], owner: Identity | None = None
 ) -> list[CostedOffer]:
     prices = [parse_bid_price(bid) for bid in priced]
     currency = _choose_currency(ensemble, prices)
@@ -337,7 +343,7 @@ def _compute_offer_costs(
     for bid, amount in zip(priced, amounts, strict=True):
         if amount is not None:
             highest_prices[bid.ensemble_node] = max(highest_prices.get(bid.ensemble_node, Decimal(0)), amount)
-    offers, travel = [], DatasetLocality(ensemble)
+    offers, travel = [], DatasetLocality(ensemble, owner)
     for bid, price, amount in zip(priced, prices, amounts, strict=True):
         top = highest_prices.get(bid.ensemble_node, Decimal(0))
         # A price in another currency cannot be compared: it counts as the highest.

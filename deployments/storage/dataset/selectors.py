@@ -19,6 +19,7 @@ from deployments.rules.states import ALLOCATION_TERMINAL
 from deployments.spec.ensemble.model import AllocationSpec, Ensemble
 from deployments.spec.ensemble.workload.files import FileSpec
 from deployments.spec.ensemble.workload.model import Workload
+from deployments.storage.files.locality import find_kept_project
 from node.hosts.selectors import get_leader_node
 from node.machine.rules.quantities import format_byte_size
 
@@ -149,9 +150,13 @@ def list_mounted_digests(node_id: UUID | None = None) -> set[str]:
 
 
 class DatasetLocality:
-    """The data that would have to travel for an ensemble. Without datasets it asks the database nothing."""
+    """The data that would have to travel for an ensemble: its datasets, and with an `owner` also a large project.
 
-    def __init__(self, ensemble: Ensemble) -> None:
+    Without those, it asks the database nothing.
+    """
+
+    def __init__(self, ensemble: Ensemble, owner: Identity | None = None) -> None:
+        self._project = find_kept_project(owner, ensemble) if owner else None
         self._mounts = {
             name: list(
                 iter_dataset_mounts(
@@ -177,9 +182,11 @@ class DatasetLocality:
 
     def compute_missing_fraction(self, name: str, node_id: UUID) -> float:
         """Return the part of the data of an ensemble node that a machine lacks."""
-        return self._sum_bytes(self._list_missing(name, node_id)) / max(
-            1, self._sum_bytes(self._mounts.get(name, ()))
-        )
+        project_bytes, project_node_id = self._project or (0, node_id)
+        missing_bytes = self._sum_bytes(self._list_missing(name, node_id))
+        if node_id != project_node_id:
+            missing_bytes += project_bytes
+        return missing_bytes / max(1, self._sum_bytes(self._mounts.get(name, ())) + project_bytes)
 
     def describe_transfers(self, name: str, node_id: UUID, machine: str) -> list[str]:
         """Return what a plan says about the datasets of an ensemble node on a machine."""

@@ -227,9 +227,9 @@ class FamiliarityCriterion(Preference):
 
 
 class DataLocalityCriterion(Preference):
-    """Having the datasets already is better."""
+    """Having the datasets or a large project already is better."""
 
-    name, about, weight = "data", "how much of the datasets would have to travel to it", 3.0
+    name, about, weight = "data", "how much of the data would have to travel to it", 3.0
 
     def burden(self, job: JobRequirements, node: Traits) -> float | None:
         """Return the fraction that it lacks."""
