@@ -1,6 +1,7 @@
 """`Client`: the entry point of the Python API."""
 
 import builtins
+import dataclasses
 import os
 import warnings
 from collections.abc import Callable, Iterable, Mapping
@@ -20,7 +21,6 @@ from dmsweb.client.callbacks import CallbackReporter, Progress
 from dmsweb.client.comparison import Comparison, Goal, fetch_comparison
 from dmsweb.client.errors import InvalidArgument, add_hints_to_refusals
 from dmsweb.client.files.compose import ComposeFiles
-from dmsweb.client.files.selection.download_history import record_project
 from dmsweb.client.files.source import finish_ensemble_text, read_project_files
 from dmsweb.client.files.uploads import Uploads
 from dmsweb.client.job import Job
@@ -273,6 +273,8 @@ class Client:
             stop_timeout=arguments.parse_seconds("stop_timeout", stop_timeout),
             move_after=arguments.parse_seconds("move_after", move_after, minimum=1),
         )
+        if script:
+            inputs = dataclasses.replace(inputs, mappings=script.map_results(task.results, task))
         submitter = Submitter(self._session, _refuse_price, price_accepted=accept_price)
         rerun = Rerun(resume, has_predecessors=bool(options.after), array_fields=array_fields)
         try:
@@ -282,16 +284,17 @@ class Client:
         except ShorthandError as error:
             raise InvalidArgument(str(error).removeprefix("--")) from None
         request = options.build_request() | prepared.build_request()
-        if array_fields is not None:
-            return JobArray(self._session, submitter.submit_array(request, array_fields))
-        if previous := prepared.previous:
-            previous.continue_with(submitter, request)
-            job = Job(self._session, previous.id, past_attempts=previous.attempts)
-        else:
-            job = self._submit_job(submitter, request)
-        if script and not task.results:
-            record_project(self._session.home, self._session.output, job.id, script.folder)
-        return job
+        work: Job | JobArray
+        with prepared.lock:
+            if array_fields is not None:
+                work = JobArray(self._session, submitter.submit_array(request, array_fields))
+            elif previous := prepared.previous:
+                previous.continue_with(submitter, request)
+                work = Job(self._session, previous.id, past_attempts=previous.attempts)
+            else:
+                work = self._submit_job(submitter, request)
+            prepared.finish_submission(self._session, work.id)
+        return work
 
     @add_hints_to_refusals()
     def deploy(

@@ -14,7 +14,7 @@ from dmsweb.client import answers
 from dmsweb.client.errors import InvalidArgument, JobFailed, WaitTimeout, add_hints_to_refusals
 from dmsweb.client.files.results.downloader import ResultsDownloader, fetch_copy_notice
 from dmsweb.client.files.results.mapping import ResultMapping
-from dmsweb.client.files.selection.download_history import find_project
+from dmsweb.client.history.jobs import find_job
 from dmsweb.client.instances import (
     choose_instance,
     fetch_instances,
@@ -227,8 +227,8 @@ class Job:
             raise Refusal("no_results", f"{self.name} was submitted without `results`", status=409)
         folder = Path(into or ".").expanduser().resolve()
         if not (paths or declared):
-            project = find_project(self._session.home, self.id) if into is None else None
-            return [ResultMapping(changes, project or folder)]
+            record = find_job(self._session.home, self.id) if into is None else None
+            return [ResultMapping(changes, record.folder if record else folder)]
         for path in paths:
             is_declared = any(PurePosixPath(path).is_relative_to(top) for top in declared)
             if not (changes or is_declared or path.startswith("/")):

@@ -115,7 +115,7 @@ class JobArray:
         """
         root = Path(into).expanduser().resolve()
         folders = TaskFolders(
-            self._session, root, fetch_array_info(self._session, self.id, Limit=0)["Results"]
+            self._session, self.id, root, fetch_array_info(self._session, self.id, Limit=0)["Results"]
         )
         paths = {}
         for task in fetch_array_tasks(self._session, self.id, ENDED):

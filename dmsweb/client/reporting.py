@@ -1,7 +1,16 @@
 """How work reports its progress. The command line prints it, and the Python API passes it to callbacks."""
 
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
-from typing import Protocol
+from typing import Final, Protocol
+
+NAMED_MAX: Final = 6
+
+
+def join_first[Item](items: Sequence[Item], format_item: Callable[[Item], str]) -> str:
+    """Return the first few items as a list for people, with the number of the others."""
+    more = f" and {len(items) - NAMED_MAX:,} more" if len(items) > NAMED_MAX else ""
+    return ", ".join(map(format_item, items[:NAMED_MAX])) + more
 
 
 class ByteCounter(Protocol):

@@ -24,6 +24,8 @@ class SiteSession(ABC):
     output: Reporter
     home: Home
     outage_timeout_s = math.inf
+    # A person reads the `output`, so what it has said need not be repeated.
+    has_reader = False
 
     @property
     @abstractmethod

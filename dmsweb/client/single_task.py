@@ -62,6 +62,7 @@ class SingleTask:
     # The digest of the uploaded folder in which the command works, and the paths that come back.
     folder: str = ""
     results: Sequence[str] = ()
+    superseded: Mapping[str, object] | None = None
     fresh_results: bool = False
     move_after: float | None = None
     python: PythonEnvironment | None = None
@@ -118,6 +119,8 @@ class SingleTask:
             allocation["results"] = list(self.results)
         if self.keeps_changes:
             allocation["keep_changes"] = FOLDER
+        if self.superseded:
+            allocation["superseded"] = dict(self.superseded)
         if self.fresh_results:
             allocation["fresh_results"] = True
         if self.move_after:

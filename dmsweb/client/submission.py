@@ -75,6 +75,8 @@ class Submitter:
     session: SiteSession
     confirm_price: Callable[[str], None]
     price_accepted: bool = False
+    # Asks the person a question, and returns None if nobody can answer.
+    ask: Callable[[str], bool | None] = lambda question: None
 
     def check_ensemble(self, ensemble: str, options: DeploymentOptions) -> None:
         """Refuse an invalid ensemble, and ask about the price, before files are uploaded."""

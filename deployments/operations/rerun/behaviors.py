@@ -6,7 +6,13 @@ from urllib.parse import quote
 
 from pydantic import Field
 
-from deployments.operations.rerun.selectors import find_unfinished_array, find_unfinished_job
+from deployments.operations.rerun.selectors import (
+    find_last_job,
+    find_unfinished_array,
+    is_unfinished,
+    list_unfetched_instances,
+)
+from deployments.placement.consent.selectors import list_accepted_sites
 from deployments.rules import states
 from deployments.spec.formats.entries import FILE
 from deployments.storage.files.messages import BundleRequest
@@ -25,6 +31,14 @@ class PreviousJobRequest(Message):
     is_array: bool = Field(False, alias="Array", description="Look for an array. It needs all three values.")
 
 
+class UnfetchedJob(Message):
+    """An ended job whose results nobody has downloaded."""
+
+    id: str = Field(alias="ID")
+    name: str = Field(alias="Name")
+    attempt: int = Field(alias="Attempt", description="The attempt that has left them.")
+
+
 class PreviousJobResponse(Message):
     """`ID` is empty if there is no such job, or if the last one has finished."""
 
@@ -36,19 +50,37 @@ class PreviousJobResponse(Message):
         description="It, or a task of the array, has failed or was stopped, and can continue.",
     )
     stopping: bool = Field(False, alias="Stopping", description="It is about to end.")
+    last_id: str = Field("", alias="LastID", description="The last such job, also if it has finished.")
+    unfetched: list[UnfetchedJob] = Field(
+        default_factory=list, alias="Unfetched", description="Those of the folder, whatever their names."
+    )
+    has_lenders: bool = Field(False, alias="HasLenders", description="The caller has accepted another site.")
 
 
 @behavior("/dms/node/deployment/new/previous", request=PreviousJobRequest, response=PreviousJobResponse)
 def deployment_previous(call: Call, request: PreviousJobRequest) -> PreviousJobResponse:
     """Return the caller's unfinished job that the same `run` has made. A new version continues it."""
-    if request.is_array:
-        return _describe_previous_array(call, request)
-    job = find_unfinished_job(call.invoker, request.name, request.folder, request.command)
-    if job is None:
-        return PreviousJobResponse()
+    describe = _describe_previous_array if request.is_array else _describe_previous_job
+    instances = list_unfetched_instances(call.invoker, request.folder).values_list(
+        "deployment", "deployment__name", "attempt"
+    )
+    unfetched = (
+        [UnfetchedJob(id=key, name=name, attempt=attempt) for key, name, attempt in instances]
+        if request.folder
+        else []
+    )
+    has_lenders = bool(list_accepted_sites(call.invoker))
+    return describe(call, request).model_copy(update={"unfetched": unfetched, "has_lenders": has_lenders})
+
+
+def _describe_previous_job(call: Call, request: PreviousJobRequest) -> PreviousJobResponse:
+    job = find_last_job(call.invoker, request.name, request.folder, request.command)
+    if job is None or not is_unfinished(job):
+        return PreviousJobResponse(last_id=job.pk if job else "")
     is_terminal = job.status in states.TERMINAL
     return PreviousJobResponse(
         id=job.pk,
+        last_id=job.pk,
         version=job.version.number,
         ended=is_terminal and not job.paused,
         stopping=job.stopping and not is_terminal,

@@ -1,6 +1,6 @@
 """Finds the job or the array that an earlier `run` of the same command has made."""
 
-from django.db.models import Q
+from django.db.models import Exists, OuterRef, Q, QuerySet
 
 from capabilities.models import Identity
 from deployments.lifecycle.array_selectors import arrays_visible_to
@@ -8,25 +8,42 @@ from deployments.models import EXPECTED_TO_RUN, Allocation, Array, Deployment
 from deployments.rules.names import NAME_MAX
 from deployments.selectors import NEVER_RAN, find_last_active_deployment, visible_to
 from deployments.spec.ensemble.job_defaults import RUN_COMMAND, RUN_FOLDER
+from deployments.storage.results.retention import (
+    list_instances_with_results_elsewhere,
+    list_unfetched_versions,
+)
 
 
-def find_unfinished_job(owner: Identity, name: str, folder: str, command: str) -> Deployment | None:
-    """Return the last job of this name and folder, if it still runs or can continue. An empty `command` is any."""
-    in_folder = Q(**{f"metadata__{RUN_FOLDER}": folder}) if folder else ~Q(metadata__has_key=RUN_FOLDER)
-    jobs = visible_to(owner).filter(
-        in_folder, owner=owner, name=name[:NAME_MAX], site="", series="", metadata__has_key=RUN_COMMAND
-    )
+def find_last_job(owner: Identity, name: str, folder: str, command: str) -> Deployment | None:
+    """Return the job of this name and folder that runs, or else has run last. An empty `command` is any."""
+    jobs = _list_jobs_of_folder(owner, folder).filter(name=name[:NAME_MAX])
     if command:
         jobs = jobs.filter(**{f"metadata__{RUN_COMMAND}": command})
     jobs = jobs.order_by("-created_at")
-    if active := jobs.filter(EXPECTED_TO_RUN).first():
-        return active
-    last = find_last_active_deployment(jobs.exclude(NEVER_RAN))
-    if last is None:
-        return None
-    unfinished = last.allocations.exclude(status=Allocation.Status.COMPLETED)
+    return jobs.filter(EXPECTED_TO_RUN).first() or find_last_active_deployment(jobs.exclude(NEVER_RAN))
+
+
+def is_unfinished(job: Deployment) -> bool:
+    """Say whether a job still runs, or can continue."""
     # Without `resume`, it has `fresh_results`, or nothing that could be continued.
-    return last if unfinished.exclude(resume=None).exists() else None
+    unfinished = job.allocations.exclude(status=Allocation.Status.COMPLETED).exclude(resume=None)
+    return job.expected_to_run or unfinished.exists()
+
+
+def list_unfetched_instances(owner: Identity, folder: str) -> QuerySet[Allocation]:
+    """Return the instances of a folder's ended jobs whose results nobody has downloaded, the oldest first."""
+    ended = _list_jobs_of_folder(owner, folder).exclude(EXPECTED_TO_RUN)
+    unfetched = list_unfetched_versions().filter(allocation=OuterRef("pk"), attempt=OuterRef("attempt"))
+    elsewhere = list_instances_with_results_elsewhere().filter(pk=OuterRef("pk"))
+    instances = Allocation.objects.filter(
+        Exists(unfetched) | Exists(elsewhere), deployment__in=ended, current=True
+    )
+    return instances.order_by("deployment__created_at")
+
+
+def _list_jobs_of_folder(owner: Identity, folder: str) -> QuerySet[Deployment]:
+    in_folder = Q(**{f"metadata__{RUN_FOLDER}": folder}) if folder else ~Q(metadata__has_key=RUN_FOLDER)
+    return visible_to(owner).filter(in_folder, owner=owner, site="", series="", metadata__has_key=RUN_COMMAND)
 
 
 def find_unfinished_array(owner: Identity, name: str, folder: str, command: str) -> Array | None:

@@ -44,6 +44,8 @@ class ManifestHeader:
     entries: int
     knows_upload: bool
     deleted: int = 0
+    # The DID of the lender on whose machine the job ran; empty for this site's own.
+    site: str = ""
 
     def to_json_line(self) -> bytes:
         return json.dumps(asdict(self)).encode() + b"\n"
@@ -52,7 +54,7 @@ class ManifestHeader:
     def parse(cls, line: bytes) -> Self:
         """Raise InvalidBundleError if the line is no header."""
         document = _load_line(line)
-        match {"deleted": 0} | document:
+        match {"deleted": 0, "site": ""} | document:
             case {
                 "version": str(version),
                 "attempt": int(attempt),
@@ -60,8 +62,9 @@ class ManifestHeader:
                 "entries": int(entries),
                 "knows_upload": bool(knows_upload),
                 "deleted": int(deleted),
+                "site": str(site),
             } if is_digest(version) and path.startswith("/") and deleted >= 0:
-                return cls(version, attempt, path, entries, knows_upload, deleted)
+                return cls(version, attempt, path, entries, knows_upload, deleted, site)
         raise InvalidBundleError("the manifest of the results has no valid header")
 
 

@@ -60,8 +60,13 @@ def call_with_price_confirmation(
 
 
 def create_submitter(session: Session, *, yes: bool) -> Submitter:
-    """Return a submitter that asks about the price on the terminal."""
-    return Submitter(session, lambda reason: _prompt_to_deploy(session, reason), price_accepted=yes)
+    """Return a submitter that asks its questions on the terminal."""
+
+    def ask(question: str) -> bool | None:
+        is_at_terminal = sys.stdin.isatty() and sys.stderr.isatty()
+        return click.confirm(question, err=True) if is_at_terminal and not yes else None
+
+    return Submitter(session, lambda reason: _prompt_to_deploy(session, reason), yes, ask)
 
 
 def _prompt_to_deploy(session: Session, reason: str) -> None:

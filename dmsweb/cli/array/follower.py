@@ -149,7 +149,9 @@ class ArrayFollower:
         ended = array["Done"] + array["Failed"] + array["Cancelled"]
         if self.into is None or (ended == self._ended and array["State"] == "running"):
             return array
-        self._folders = self._folders or TaskFolders(self.session, self.into, response["Results"])
+        self._folders = self._folders or TaskFolders(
+            self.session, array["ID"], self.into, response["Results"]
+        )
         # Somebody may have run earlier tasks again meanwhile, so the last look is at all of them.
         first = self._first if array["State"] == "running" else 0
         for task in fetch_array_tasks(self.session, self.key, ENDED, first):

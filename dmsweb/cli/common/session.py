@@ -50,6 +50,8 @@ type _LazyTransport = Transport
 class Session(SiteSession):
     """One run of one verb. `url` and `token` are empty for the local site."""
 
+    has_reader = True
+
     json: bool = False
     home: Home = field(default_factory=Home.from_environment)
     url: str = ""

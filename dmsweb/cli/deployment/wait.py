@@ -15,7 +15,7 @@ from dmsweb.cli.run.watch import RunWatcher, StopPolicy
 from dmsweb.client import answers
 from dmsweb.client.files.results.downloader import ResultsDownloader
 from dmsweb.client.files.results.mapping import ResultMapping
-from dmsweb.client.files.selection.download_history import find_project
+from dmsweb.client.history.jobs import find_job
 from dmsweb.client.instances import describe_blocked_instance, fetch_instances, format_deployment_state
 from dmsweb.client.retry import is_transient
 from dmsweb.client.time_limit import compute_deadline, limit_requests
@@ -61,8 +61,8 @@ def wait(
         documents = [session.deployment(key) for key in deployments]
     key = documents[0]["id"]
     mappings = list(map(ResultMapping.parse, results))
-    if attach and not results and (project := find_project(session.home, key)):
-        mappings = [ResultMapping.for_project(project)]
+    if attach and not results and (record := find_job(session.home, key)):
+        mappings = list(record.mappings)
     downloader = ResultsDownloader(session, mappings) if mappings else None
     if (attach or results) and len(documents[0]["ensemble"]["V1"]["allocations"]) > 1:
         raise click.UsageError(

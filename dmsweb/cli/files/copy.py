@@ -36,6 +36,7 @@ from dmsweb.client.files.results.receiving import (
 )
 from dmsweb.client.files.selection.complete import require_no_withheld_credentials, scan_copied_folder
 from dmsweb.client.files.selection.named_paths import require_included_paths
+from dmsweb.client.history.results import Producer
 from dmsweb.client.instances import choose_instance, fetch_instances
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 from dmsweb.client.retry import retry_while_unreachable
@@ -153,7 +154,7 @@ def _receive_archive(
         )
         return totals, left_out
     destination = Destination(_resolve_target(path, target))
-    origin = Origin(job_id=job["deployment_id"], attempt=job["attempt"], path=normalize_from_root(path))
+    origin = Origin(producer=Producer(job["deployment_id"]), path=normalize_from_root(path))
     with stage_download(destination, origin.path) as area:
         totals, left_out = stage_archive(area, archive, session.output, on_progress)
         place_download(session, area, origin, destination)

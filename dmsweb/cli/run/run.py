@@ -3,7 +3,6 @@
 import os
 import sys
 import time
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -350,11 +349,11 @@ def run(
             disk=disk or DISK,
             **options,
         )
-        if script and not results and replace(task, has_upload=True).keeps_changes:
-            result_mappings = [ResultMapping.for_project(script.folder)]
-        inputs = TaskInputs.collect(script, folder, include, secrets)
-        for mapping in () if detach or array else result_mappings:
-            mapping.resolve_destination()  # a link in the way is refused before the job runs for days
+        if script:
+            result_mappings = script.map_results(results, task)
+        inputs = TaskInputs.collect(script, folder, include, secrets, result_mappings)
+        for mapping in () if array or times or (detach and not script) else result_mappings:
+            mapping.require_writable()
         placement = DeploymentOptions(
             on=on, own_machines=own_machines, after=after, queue=queue, deadline_s=deadline
         )
@@ -388,6 +387,7 @@ def run(
                 )
 
                 submitted_array = submit_array_request(session, payload, array, yes=yes)
+                prepared.finish_submission(session, submitted_array["ID"])
                 if detach:
                     print_submitted_array(session, submitted_array)
                     return
@@ -407,11 +407,11 @@ def run(
                 submit_schedule(session, payload | times, yes=yes)
                 return
             key = _submit_job(session, prepared, payload, yes=yes)
+            prepared.finish_submission(session, key)
         # The rest of the program loads while the site starts the job.
         from dmsweb.cli.run.submitted_job import SubmittedJob
 
         job = SubmittedJob(session, key, task, prepared, result_mappings, began_at)
-        job.record_project()
         if detach:
             job.print_id()
             return

@@ -11,7 +11,6 @@ from dmsweb.cli.files.stdin import StdinFeeder
 from dmsweb.cli.run.watch import RunWatcher, StopPolicy, format_attach_command
 from dmsweb.client.files.results.downloader import ResultsDownloader
 from dmsweb.client.files.results.mapping import ResultMapping
-from dmsweb.client.files.selection.download_history import record_project
 from dmsweb.client.single_task import SingleTask
 from dmsweb.client.task_preparation import PreparedTask
 from node.machine.rules.executors import get_abilities
@@ -27,12 +26,6 @@ class SubmittedJob:
     prepared: PreparedTask
     mappings: Sequence[ResultMapping]
     began_at: float
-
-    def record_project(self) -> None:
-        """Note the folder to which the job's changes belong, for a later `wait --attach`."""
-        script = self.prepared.script
-        if script and any(mapping.is_implied for mapping in self.mappings):
-            record_project(self.session.home, self.session.output, self.id, script.folder)
 
     def print_id(self) -> None:
         """Print the id for programs, and tell a person how to follow the job."""

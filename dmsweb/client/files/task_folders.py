@@ -20,7 +20,8 @@ from dmsweb.client import answers
 from dmsweb.client.files.results.downloader import ResultsDownloader
 from dmsweb.client.files.results.mapping import ResultMapping, make_safe_relative_path
 from dmsweb.client.files.results.staging import create_ignored_folder
-from dmsweb.client.files.selection.download_history import open_download_history
+from dmsweb.client.history.database import open_history
+from dmsweb.client.history.results import Producer, ResultHistory
 from dmsweb.client.retry import retry_while_unreachable
 from dmsweb.client.session import SiteSession
 
@@ -32,11 +33,13 @@ EARLIER: Final = ".earlier"
 class TaskFolders:
     """The folders of one array. `results` has the paths that the site keeps, by allocation."""
 
-    def __init__(self, session: SiteSession, root: Path, results: Mapping[str, Sequence[str]]) -> None:
+    def __init__(
+        self, session: SiteSession, array_id: str, root: Path, results: Mapping[str, Sequence[str]]
+    ) -> None:
         self.root = root
         # The tasks of which something has not come.
         self.lacking: set[int] = set()
-        self._session = session
+        self._session, self._array_id = session, array_id
         self._results = results
         self._seen: dict[int, str] = {}
 
@@ -73,12 +76,16 @@ class TaskFolders:
         (self.lacking.discard if complete else self.lacking.add)(task["Index"])
 
     def _move_folder(self, folder: Path, place: Path) -> None:
-        """Rename a task's folder, and keep it out of later uploads."""
+        """Rename a task's folder, and note its files as results."""
         folder.rename(place)
         root, place = self.root.resolve(), place.resolve()
-        with open_download_history(self._session.home, self._session.output) as history:
+        with open_history(self._session.home, self._session.output) as history:
+            results = ResultHistory(history)
+            sites = {result.producer.site for result in results.load(root / folder.name).values()}
+            producer = Producer(self._array_id, site=sites.pop() if len(sites) == 1 else "")
             for path in chain((root, place.parent, place), place.rglob("*")):
-                history.record(path, root, run="")
+                results.record(path, producer)
+            results.flush()
 
     def _download_allocation(
         self, task: answers.TaskView, key: str, folder: Path, downloads: list[ResultsDownloader]

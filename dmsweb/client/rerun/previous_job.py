@@ -18,6 +18,7 @@ from deployments.spec.ensemble.job_defaults import RUN_COMMAND, RUN_FOLDER
 from dmsweb.client import answers
 from dmsweb.client.instances import build_log_path, fetch_instances
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden
+from dmsweb.client.script.lender import Lender
 from dmsweb.client.session import SiteSession
 from dmsweb.client.single_task import SingleTask
 from dmsweb.client.submission import Submitter
@@ -64,6 +65,12 @@ class RunIdentity:
         inputs = [self.command, tasks, sorted(task.datasets), sorted(task.volumes), after]
         return replace(self, is_name_chosen=False, command=_compute_digest(inputs), is_array=True)
 
+    @property
+    def key(self) -> str:
+        """A file name that only equal runs have."""
+        command = "" if self.is_name_chosen else self.command
+        return _compute_digest([self.name, self.folder, command]).partition(":")[2]
+
     def build_metadata(self) -> dict[str, str]:
         """Return the `metadata` by which the next run finds the job."""
         return {RUN_COMMAND: self.command} | ({RUN_FOLDER: self.folder} if self.folder else {})
@@ -77,6 +84,8 @@ class PreviousJob:
     name: str
     version: int
     attempts: Mapping[str, int]
+    # The lender on which it ran last, and which it prefers.
+    lender: Lender | None = None
 
     def continue_with(self, submitter: Submitter, request: Mapping[str, Any]) -> None:
         """Make the ensemble of a request for a new deployment the job's next version, and say so."""
@@ -97,11 +106,15 @@ class PreviousJob:
 
 
 def find_job_to_continue(
-    session: SiteSession, identity: RunIdentity, results: Sequence[str], *, resume: bool
+    session: SiteSession,
+    identity: RunIdentity,
+    job: answers.PreviousJobResponse,
+    results: Sequence[str],
+    *,
+    resume: bool,
 ) -> PreviousJob | None:
     """Return the job that this run continues, or None if it makes a new one. Raises Refusal if that job runs."""
-    job = _fetch_settled_job(session, identity)
-    if job is None:
+    if not job["ID"]:
         return None
     short_id = job["ID"][:8]
     if not job["Ended"]:
@@ -119,13 +132,14 @@ def find_job_to_continue(
         return None
     instances = fetch_instances(session, job["ID"], replaced=True)
     attempts = {build_log_path(instance): instance["attempt"] for instance in instances}
-    return PreviousJob(job["ID"], identity.name, job["Version"], attempts)
+    last = max(instances, key=lambda instance: instance["attempt"], default=None)
+    lender = Lender(last["site"], last["site_name"]) if last and last["site"] else None
+    return PreviousJob(job["ID"], identity.name, job["Version"], attempts, lender)
 
 
-def find_array_to_continue(session: SiteSession, identity: RunIdentity, *, resume: bool) -> str:
+def find_array_to_continue(identity: RunIdentity, array: answers.PreviousJobResponse) -> str:
     """Return the id of the array that this run continues, if any. Raises Refusal if that runs without a failure."""
-    array = _fetch_settled_job(session, identity) if resume else None
-    if array and not array["Ended"]:
+    if array["ID"] and not array["Ended"]:
         short_id = array["ID"][:8]
         raise Refusal(
             "job_running",
@@ -135,31 +149,40 @@ def find_array_to_continue(session: SiteSession, identity: RunIdentity, *, resum
             f"to continue it with today's code: {DMS} deployments array cancel {short_id}, and run this again; "
             "to start a second one: add --no-resume",
         )
-    return array["ID"] if array else ""
+    return array["ID"]
 
 
 def _compute_digest(values: Sequence[object]) -> str:
     return "sha256:" + hashlib.sha256(json.dumps(values).encode()).hexdigest()[:32]
 
 
-def _fetch_settled_job(session: SiteSession, identity: RunIdentity) -> answers.PreviousJobResponse | None:
-    """Return the previous job or array. If it is about to end, wait for that."""
-    fetch = partial(_fetch_previous_job, session, identity)
+def fetch_settled_job(session: SiteSession, identity: RunIdentity) -> answers.PreviousJobResponse:
+    """Return what the site knows about the previous job or array. If that is about to end, wait for its end."""
+    fetch = partial(fetch_previous_job, session, identity)
     job = fetch()
-    if not (job and job["Stopping"]):
+    if not job["Stopping"]:
         return job
     session.output.log(f"waiting until {identity.name} has stopped")
     updates = watch_site(session, f"{'array' if identity.is_array else 'deployment'}.{job['ID']}", fetch)
-    return next(update for update in updates if not (update and update["Stopping"]))
+    return next(update for update in updates if not update["Stopping"])
 
 
-def _fetch_previous_job(session: SiteSession, identity: RunIdentity) -> answers.PreviousJobResponse | None:
+def fetch_previous_job(session: SiteSession, identity: RunIdentity) -> answers.PreviousJobResponse:
+    """Return what the site knows about the previous job or array."""
     command = "" if identity.is_name_chosen else identity.command
     request: dict[str, object] = {"Name": identity.name, "Folder": identity.folder, "Command": command}
     if identity.is_array:
         request["Array"] = True
-    # A site of release 0.6 does not have it. Whoever may not ask may not deploy either, and is refused next.
+    # An older site knows only some of the fields. Whoever may not ask may not deploy either, and is refused next.
+    unknown: answers.PreviousJobResponse = {
+        "ID": "",
+        "Version": 0,
+        "Ended": False,
+        "Stopping": False,
+        "LastID": "",
+        "Unfetched": [],
+        "HasLenders": True,
+    }
     with suppress_missing_or_forbidden():
-        job = session.call("/dms/node/deployment/new/previous", request)
-        return job if job["ID"] else None
-    return None
+        return unknown | session.call("/dms/node/deployment/new/previous", request)
+    return unknown

@@ -189,6 +189,17 @@ class ScriptRun:
         )
         return [hint for hint in hints if hint]
 
+    def map_results(self, texts: Sequence[str], task: SingleTask) -> list[ResultMapping]:
+        """Return the places of the named results. Without any, all that the task writes returns to the project."""
+        if not texts and replace(task, has_upload=True).keeps_changes:
+            return [ResultMapping.for_project(self.folder)]
+        return list(map(self.map_result, texts))
+
+    @property
+    def program(self) -> str:
+        """The script's path, or else the first word of the command."""
+        return str(self.command.file or self.command.words[0])
+
     @property
     def _is_script_alone(self) -> bool:
         return self.project.is_personal and self.folder == self.project.folder

@@ -21,6 +21,7 @@ class Played:
     """A site with a store, and the session that calls it. The connection breaks after some bodies."""
 
     output = Output()
+    has_reader = True
 
     def __init__(self, store: BundleStore) -> None:
         self.store = store

@@ -14,6 +14,10 @@ _PLAIN: Final = r"""[^,=:\[\]{}()"'\s]"""
 _ITEM: Final = re.compile(
     rf""""(?P<double>[^"]*)"|'(?P<single>[^']*)'|(?P<plain>{_PLAIN}(?:{_PLAIN}|[\[{{(][^\[\]{{}}()]*[\]}})])*)"""
 )
+_PATH_OPTION: Final = re.compile(
+    "data|dir|path|file|folder|root|input|out|src|source|conf|ckpt|checkpoint|weight|model|resume",
+    re.IGNORECASE,
+)
 _NO_PATH: Final = re.compile(r"[\0\n^|\\]|\.\*|\$(?!\{)")
 # Text such as /api/v1 or /gpu:0 looks like a path. It is one only if its first folder is known.
 USUAL_TOP_FOLDERS: Final = frozenset(
@@ -72,6 +76,23 @@ def iter_argument_paths(command: Sequence[str], *, mount: str, workdir: str) -> 
             continue
         path = place.removeprefix(f"{mount}/")
         yield path, "*" in path and "/" in word and "*" not in word.partition("/")[0]
+
+
+def drop_bare_words(words: Sequence[str]) -> list[str]:
+    """Return the values in a command that are meant as paths if they exist: `--data data`, but not `--logger wandb`."""
+    values, option = [], ""
+    for word in words:
+        key, equals, _ = word.partition("=")
+        if option == "-m":
+            values += [option, word]
+        if equals or word.startswith("-"):
+            option = key
+        values += (
+            value for value in iter_values(word) if _PATH_OPTION.search(option) or re.search("[/.]", value)
+        )
+        if equals or (option == "-m" and word != option):
+            option = ""
+    return values
 
 
 def _iter_possible_paths(words: Sequence[str]) -> Iterator[str]:

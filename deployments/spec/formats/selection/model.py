@@ -1,7 +1,7 @@
 """The input and the result of a selection of files."""
 
 import os
-from collections.abc import Mapping, Sequence, Set
+from collections.abc import Sequence, Set
 from dataclasses import dataclass, field
 from enum import Enum, Flag, auto
 from typing import NamedTuple, Protocol
@@ -62,8 +62,9 @@ class SelectionRequest:
     included: Set[str] = frozenset()
     # The paths that the command names.
     arguments: Set[str] = frozenset()
-    # The paths that downloads have brought, each with the top of its download.
-    results: Mapping[str, str] = field(default_factory=dict)
+    # The paths that downloads have brought: those that are part of the project, and those that stay at home.
+    results: Set[str] = frozenset()
+    withheld_results: Set[str] = frozenset()
     # These paths stay at home even if they are included, as with `--exclude`.
     excluded: IgnoreRules = field(default_factory=IgnoreRules)
     # The Dockerfile of a build; empty if it is inline.
@@ -90,6 +91,8 @@ class Selection:
 
     sent: dict[str, int] = field(default_factory=dict)
     omissions: list[Omission] = field(default_factory=list)
+    # Git ignores these sent paths, and only an argument or a download speaks for them.
+    ignored: set[str] = field(default_factory=set)
 
     @property
     def size(self) -> int:

@@ -7,8 +7,8 @@ Each path has reasons to stay at home, and the person may waive them:
 | CREDENTIAL  | everything | including that very path; except in uploads, also a folder above it  |
 | IGNORE_FILE | everything | including the path; in uploads, also a folder above it               |
 | TOOLING     | uploads    | including that very path                                             |
-| GITIGNORE   | uploads    | including the path or a folder above it, or an argument that does    |
-| RESULT      | uploads    | the same, but no argument that names the top of a download           |
+| RESULT      | uploads    | including the path or a folder above it                              |
+| GITIGNORE   | uploads    | the same, an argument that does, or being a result of the project    |
 
 An exception in `.dmsignore` counts as including. One with wildcards waives only the last two reasons.
 """
@@ -67,6 +67,7 @@ class _Context:
     inherited: Reason
     waived: Reason
     git: GitScope | None
+    is_argument: bool = False
 
 
 class _Selector:
@@ -79,7 +80,7 @@ class _Selector:
         self._exceptions = self._dmsignore.literal_exceptions if self._dmsignore else set()
         self._included = {*request.included, *filter(None, self._excluded.keep)}
         self._above_included = _list_parents([*self._included, *self._exceptions])
-        self._above_arguments = _list_parents(request.arguments)
+        self._above_wanted = _list_parents([*request.arguments, *request.results])
         self._selection = Selection()
 
     def select(self) -> Selection:
@@ -128,10 +129,17 @@ class _Selector:
             reasons = self._find_reasons(path, entry, context)
             if entry.is_folder:
                 self._visit_subfolder(path, reasons, context)
-            elif reasons is not _NONE and (remaining := self._apply_waivers(path, reasons, context)):
+            elif reasons is _NONE:
+                self._selection.sent[path] = entry.size
+            elif remaining := self._apply_waivers(path, reasons, context):
                 self._selection.omissions.append(Omission(path, False, remaining))
             else:
-                self._selection.sent[path] = entry.size
+                self._send_despite(path, entry.size, reasons, context)
+
+    def _send_despite(self, path: str, size: int, reasons: Reason, context: _Context) -> None:
+        self._selection.sent[path] = size
+        if self._apply_inclusions(path, reasons, context):
+            self._selection.ignored.add(path)
 
     def _visit_subfolder(self, path: str, reasons: Reason, context: _Context) -> None:
         sent, omissions = self._selection.sent, self._selection.omissions
@@ -146,9 +154,12 @@ class _Selector:
                     git = self._source.find_git_scope(f"{path}/") or git
                 waived = context.waived | self._find_waivers(path, reasons)
                 inherited = reasons & (_BY_NATURE | Reason.GITIGNORE)
-                self._visit_folder(f"{path}/", entries, _Context(inherited, waived, git))
+                is_argument = context.is_argument or path in self._request.arguments
+                self._visit_folder(f"{path}/", entries, _Context(inherited, waived, git, is_argument))
         remaining = self._apply_waivers(path, reasons, context)
-        if not remaining or len(sent) > sent_before:
+        if not remaining:
+            self._send_despite(path, 0, reasons, context)
+        elif len(sent) > sent_before:
             sent[path] = 0
         elif Reason.CREDENTIAL in remaining or all(
             omission.reasons != Reason.CREDENTIAL for omission in omissions[omitted_before:]
@@ -167,7 +178,9 @@ class _Selector:
             reasons |= Reason.CREDENTIAL
         if self._is_upload and entry.name in TOOLING_NAMES:
             reasons |= Reason.TOOLING
-        if path in self._request.results and not (git and git.is_tracked(path)):  # as after a formatter
+        if path in self._request.withheld_results and not (
+            git and git.is_tracked(path)
+        ):  # as after a formatter
             reasons |= Reason.RESULT
         is_git_ignored = reasons is not _NONE and Reason.GITIGNORE in reasons
         if git and (is_git_ignored or git.matches(path, is_folder=entry.is_folder)):
@@ -181,6 +194,15 @@ class _Selector:
 
     def _apply_waivers(self, path: str, reasons: Reason, context: _Context) -> Reason:
         """Return the reasons that remain."""
+        remaining = self._apply_inclusions(path, reasons, context)
+        if remaining and (
+            context.is_argument or path in self._request.arguments or path in self._request.results
+        ):
+            return remaining & ~Reason.GITIGNORE
+        return remaining
+
+    def _apply_inclusions(self, path: str, reasons: Reason, context: _Context) -> Reason:
+        """Return the reasons that remain after `--include` and the exceptions of `.dmsignore`."""
         if reasons is _NONE or self._excluded.matches(os.fsencode(path)):
             return reasons
         return reasons & ~(context.waived | self._find_waivers(path, reasons))
@@ -194,9 +216,6 @@ class _Selector:
             waived |= reasons & _BY_NATURE
         if path and self._dmsignore and self._dmsignore.has_exception_for(path):
             waived |= _UNINTENDED
-        if path in self._request.arguments:
-            is_below_top = self._request.results.get(path, path) != path
-            waived |= _UNINTENDED if is_below_top else Reason.GITIGNORE
         return waived
 
     def _can_send_below(self, folder: str, reasons: Reason, context: _Context) -> bool:
@@ -212,7 +231,7 @@ class _Selector:
             return False
         return (
             Reason.GITIGNORE not in reasons
-            or folder in self._above_arguments
+            or folder in self._above_wanted
             or bool(self._dmsignore and self._dmsignore.has_exception_below(folder))
             or bool(context.git and context.git.has_tracked_below(folder))
         )

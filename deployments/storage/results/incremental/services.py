@@ -34,6 +34,7 @@ def iter_manifest_lines(
         len(reader.list_names(top)),
         knows_upload=uploaded is not None,
         deleted=len(deleted),
+        site=version.allocation.node.site,
     )
     lines = (
         ManifestEntry(entry, _join_name(top, entry.path) in uploaded if uploaded else False).to_json_line()

@@ -136,7 +136,6 @@ class ResultsAssembler:
     def _plan_entries(self) -> Iterator[_Gap]:
         """Stage what needs no content from elsewhere, and yield the gaps of the other files."""
         for entry, is_uploaded in self._manifest.iter_entries():
-            is_linked = False
             if entry.chunks and len(self._files) < NUMBERS.files_max_count:
                 self._files.append(entry)
             try:
@@ -146,11 +145,11 @@ class ResultsAssembler:
                 elif entry.type == LINK:
                     row = (entry.path, entry.to, entry.modified)
                     self._plan.execute("INSERT INTO links VALUES (?, ?, ?)", row)
-                elif not (is_linked := self._has_local_files and self._link_unchanged_file(entry)):
+                elif not (self._has_local_files and self._link_unchanged_file(entry)):
                     yield from self._plan_file(entry)
             except FileExistsError:
                 self._report_name_clash(entry.path)
-            if is_uploaded and not is_linked:
+            if is_uploaded:
                 self._staged.uploaded.add("" if entry.path == ROOT else os.fsdecode(entry.path))
 
     def _report_name_clash(self, path: bytes) -> None:

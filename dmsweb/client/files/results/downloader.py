@@ -5,7 +5,9 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
+from dataclasses import replace
 from functools import partial
+from pathlib import Path
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
@@ -14,6 +16,8 @@ from dmsweb.client.files.results.manifest import RemoteManifest, report_fetched
 from dmsweb.client.files.results.mapping import ResultMapping
 from dmsweb.client.files.results.placement import Destination
 from dmsweb.client.files.results.receiving import receive_manifest
+from dmsweb.client.history.database import open_history
+from dmsweb.client.history.jobs import JobRecord, find_job, save_job
 from dmsweb.client.optional_requests import is_missing_or_forbidden
 from dmsweb.client.retry import retry_while_unreachable
 from dmsweb.client.session import SiteSession
@@ -27,7 +31,8 @@ PAUSE_S = 0.5
 class ResultsDownloader:
     """The results of one run. It is made before the wait for that run, or is told when that `began_at`.
 
-    A file that somebody changes or adds at their places meanwhile is work in progress, so it stays.
+    A file that somebody changes or adds at their places meanwhile is work in progress, so it stays. For the places to
+    which a script's results return, that holds from its upload on.
     With `from_copy`, the files come from the copy that the site serves while the job's machine is off.
     """
 
@@ -46,10 +51,13 @@ class ResultsDownloader:
         self.is_all_saved = True
         # A mapped path is missing, and the job has written elsewhere in its folder.
         self.has_misplaced_results = False
+        # Another try could bring more.
+        self.was_cut_short = False
         self._session, self._problem_prefix = session, problem_prefix
         self._query = {"copy": "true"} if from_copy else {}
         self._began_at = began_at or time.time()
         self._deadline: float | None = None
+        self._record: JobRecord | None = None
         # The absolute paths that have arrived, by allocation and version.
         self._arrived: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
         for mapping in mappings:  # a link in the way is refused before the job runs for days
@@ -68,11 +76,16 @@ class ResultsDownloader:
         self, deployment: str, allocation: str, *, deadline: float | None = None
     ) -> bool:
         """Do the same for a caller that still has to move the files, and then calls `confirm_arrival`."""
-        self._deadline = deadline
+        self._deadline, self._record = deadline, self._find_record_with_same_places(deployment)
         absent = [
             mapping for mapping in self.mappings if not self._download_path(deployment, allocation, mapping)
         ]
         left = AttemptResults() if self._query else self._fetch_record(allocation)
+        if self._record:
+            arrived_attempt = self._record.arrived_attempt if self.was_cut_short else max(left.attempt, 1)
+            self._save_record(
+                deployment, replace(self._record, arrived_attempt=arrived_attempt, is_downloading=False)
+            )
         arrived = [path for paths in self._arrived.values() for path in paths]
         losses = [text for path in arrived for text in left.list_losses_below(path)]
         if absent or not arrived:
@@ -100,11 +113,27 @@ class ResultsDownloader:
             with suppress(Refusal):
                 report_fetched(self._session, allocation, version, paths)
 
+    def _find_record_with_same_places(self, job_id: str) -> JobRecord | None:
+        record = None if self._query else find_job(self._session.home, job_id)
+        return record if record and _list_places(record.mappings) == _list_places(self.mappings) else None
+
+    def _save_record(self, job_id: str, record: JobRecord) -> None:
+        with open_history(self._session.home) as history:
+            save_job(history, job_id, record)
+
+    def _build_destination(self, mapping: ResultMapping) -> Destination:
+        place, record = mapping.resolve_destination(), self._record
+        if record is None or not record.uploaded_at:
+            return Destination(place, self._began_at, starts_over=True)
+        return Destination(place, record.uploaded_at, record.uploaded_at, record.starts_over)
+
     def _download_path(self, job_id: str, allocation: str, mapping: ResultMapping) -> bool:
         """Bring one path, or note why not. Return False if the results do not have it."""
         try:
-            destination = Destination(mapping.resolve_destination(), self._began_at)
+            destination = self._build_destination(mapping)
             with closing(self._retry(partial(self._await_manifest, allocation, mapping.path))) as manifest:
+                if self._record:
+                    self._save_record(job_id, replace(self._record, is_downloading=True))
                 staged, displaced = receive_manifest(manifest, job_id, destination, self._retry)
         except (Refusal, FileOperationError, OSError) as error:
             is_absent = isinstance(error, Refusal) and error.code == "no_results"
@@ -112,6 +141,7 @@ class ResultsDownloader:
                 detail = error.detail if isinstance(error, Refusal) else str(error)
                 self.problems.append(f"{mapping.path} did not come back: {detail}")
             self.is_all_saved &= is_absent
+            self.was_cut_short |= not is_absent
             return not is_absent
         self.problems += [*(f"left out: {text}" for text in staged.missing), *displaced]
         if staged.missing:
@@ -125,7 +155,9 @@ class ResultsDownloader:
         reported, deadline = "", self._deadline
         while True:
             try:
-                return RemoteManifest.fetch(self._session, allocation, {"path": path, **self._query})
+                return RemoteManifest.fetch(
+                    self._session, allocation, {"path": path, "deleted": "true", **self._query}
+                )
             except Refusal as refusal:
                 if refusal.code != "results_awaited" or (
                     deadline is not None and time.monotonic() > deadline
@@ -156,6 +188,10 @@ class ResultsDownloader:
         if self._deadline is None:
             return retry_while_unreachable(request)
         return retry_during_outage(self._session, request, self._deadline)
+
+
+def _list_places(mappings: Sequence[ResultMapping]) -> set[tuple[str, Path]]:
+    return {(mapping.path, mapping.here.resolve()) for mapping in mappings}
 
 
 def _format_copy_command(deployment: str, place: str) -> str:

@@ -49,6 +49,17 @@ class ResultMapping:
             value = f"{self.path}:{self.resolve_destination()}"
         return f"--results {shlex.quote(value)}"
 
+    def require_writable(self) -> None:
+        """Raise Refusal if the result could not arrive, before a job runs for days."""
+        place = self.resolve_destination()
+        folder = next(path for path in (place, *place.parents) if os.path.isdir(path))  # noqa: PTH112 - never raises
+        if not os.access(folder, os.W_OK | os.X_OK):
+            raise Refusal(
+                "folder_unwritable",
+                f"{format_file_name(str(folder))} cannot be written, so the results could not come back",
+                hint=f"change its permissions, or name another place: --results {shlex.quote(self.path)}:PLACE",
+            )
+
     def resolve_destination(self) -> Path:
         """Return the place without links. Raise Refusal if one leads away from the caller's folder unasked."""
         real_path = Path(os.path.realpath(self.here))

@@ -1,24 +1,32 @@
 """The steps that all downloads of results share: stage, flush, place, and say what has happened."""
 
+import math
 import os
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from typing import IO, Final
+from typing import IO
 
 from dmsweb.client.files.downloaded_hashes import DownloadedHashes
 from dmsweb.client.files.results.assembly import ResultsAssembler, Retry, StagedResults
+from dmsweb.client.files.results.kept_files import NEWEST_VERSIONS_KEPT
 from dmsweb.client.files.results.manifest import RemoteManifest
 from dmsweb.client.files.results.placement import Destination, Origin, PlacementReport, ResultsPlacer
-from dmsweb.client.files.results.staging import StagingArea, lock_folder, open_staging_area
-from dmsweb.client.files.selection.download_history import iter_downloaded_files, open_download_history
-from dmsweb.client.reporting import Reporter
+from dmsweb.client.files.results.staging import (
+    EARLIER,
+    VERSIONS,
+    WITHHELD,
+    StagingArea,
+    lock_folder,
+    open_staging_area,
+)
+from dmsweb.client.history.database import open_history
+from dmsweb.client.history.results import Producer, ResultHistory, iter_downloaded_files
+from dmsweb.client.reporting import NAMED_MAX, Reporter, join_first
 from dmsweb.client.session import SiteSession
 from workers.storage.browse.flush import flush_folder
 from workers.storage.browse.tree import FOLDER, Tree, format_file_name
 from workers.storage.browse.unpacker import Unpacker, UnpackOptions
-
-NAMED_MAX: Final = 5
 
 
 @contextmanager
@@ -52,13 +60,15 @@ def receive_manifest(
 ) -> tuple[StagedResults, list[str]]:
     """Stage and place stored results. Return their totals, and the sentences of `place_download`."""
     session, header = manifest.session, manifest.header
+    # A copy may lie anywhere, so later attempts must not take it for their own earlier state.
+    producer = Producer(job_id, 0 if destination.began_at == math.inf else header.attempt, header.site)
     with closing(DownloadedHashes(session.home)) as hashes:
         with stage_download(destination, header.path) as area:
             earlier_results = iter_downloaded_files(session.home, destination.place)
             assembler = ResultsAssembler(manifest, area, destination.place, hashes)
             staged, files = assembler.assemble(earlier_results, retry), list(assembler.iter_staged_files())
             uploaded = staged.uploaded if header.knows_upload else None
-            origin = Origin(job_id=job_id, attempt=header.attempt, path=header.path, uploaded=uploaded)
+            origin = Origin(producer=producer, path=header.path, uploaded=uploaded, deleted=manifest.deleted)
             displaced = place_download(session, area, origin, destination)
         hashes.record(files)
     return staged, displaced
@@ -69,11 +79,13 @@ def place_download(
 ) -> list[str]:
     """Move a whole download to its place. Return sentences about the results that an edited file has displaced."""
     flush_folder(area.root.parent)  # the site may delete its copy next
-    with lock_folder(area.base), open_download_history(session.home, session.output) as history:
-        placer = ResultsPlacer(area, origin, destination, history)
+    with lock_folder(area.base), open_history(session.home, session.output) as history:
+        results = ResultHistory(history)
+        placer = ResultsPlacer(area, origin, destination, results)
         try:
             placer.place_all()
         finally:
+            results.flush()
             _report_placement(session.output, placer.report)
     _flush_renames(area.base)
     return [
@@ -91,28 +103,41 @@ def _flush_renames(folder: Path) -> None:
 
 def _report_placement(output: Reporter, report: PlacementReport) -> None:
     report_foreign_links(output, report.foreign_links)
-    if report.earlier_folder:
-        files = (
-            "1 earlier file was" if report.moved_count == 1 else f"{report.moved_count:,} earlier files were"
-        )
+    places, folders = (
+        report.kept.places,
+        {kind: format_local_path(path) for kind, path in report.kept.folders.items()},
+    )
+    if EARLIER in folders:
         output.warn(
-            f"{files} moved to {format_local_path(report.earlier_folder)}",
-            "delete that folder when you no longer need it",
+            f"results have replaced your own {_list_places(places[EARLIER])}",
+            f"yours stay in {folders[EARLIER]}",
         )
+    if VERSIONS in folders:
+        output.log(
+            f"the earlier {_list_places(places[VERSIONS])} went to {folders[VERSIONS]}; "
+            f"of each result, the newest {NEWEST_VERSIONS_KEPT} versions and the largest are kept"
+        )
+    if report.undeleted:
+        output.log(f"deleted in the job, but not here: {_list_places(sorted(report.undeleted))}")
+    if report.remaining:
+        output.log(f"files of an earlier run remain beside the new ones: {_list_places(report.remaining)}")
     if report.beside:
         pairs = [
             f"{format_local_path(place)} as {format_file_name(new.name)}" for place, new in report.beside
         ]
         output.warn(
-            f"results arrived under other names: {_join_first(pairs)}",
+            f"results arrived under other names: {join_first(pairs, str)}",
             "they could replace your own files or run as your code; read them before you rename them",
         )
-    if report.withheld_folder:
+    if WITHHELD in folders:
         output.warn(
-            f"{_join_first([*map(format_local_path, report.withheld)])} "
-            f"went to {format_local_path(report.withheld_folder)}",
+            f"{_list_places(places[WITHHELD])} went to {folders[WITHHELD]}",
             "results never write to a repository, an environment, a credential, an ignore file or a tool's settings",
         )
+
+
+def _list_places(places: Sequence[Path]) -> str:
+    return join_first(places, format_local_path)
 
 
 def report_foreign_links(output: Reporter, links: Sequence[tuple[Path, str]]) -> None:
@@ -124,11 +149,6 @@ def report_foreign_links(output: Reporter, links: Sequence[tuple[Path, str]]) ->
         )
     if links[NAMED_MAX:]:
         output.log(f"left out: {len(links) - NAMED_MAX:,} more such links")
-
-
-def _join_first(names: Sequence[str]) -> str:
-    more = f" and {len(names) - NAMED_MAX:,} more" if names[NAMED_MAX:] else ""
-    return ", ".join(names[:NAMED_MAX]) + more
 
 
 def format_local_path(path: Path) -> str:

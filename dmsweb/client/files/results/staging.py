@@ -1,7 +1,8 @@
 """The hidden folder beside the destination of a download, which Git and uploads ignore.
 
     .dms-results/incoming/RANDOM/   a download that is not whole yet
-    .dms-results/earlier/TIME/      the files that a download has moved aside
+    .dms-results/earlier/TIME/      the person's files that a download has replaced
+    .dms-results/versions/TIME/     earlier results that a download has replaced or deleted
     .dms-results/withheld/TIME/     results that must not go to their places
 
 It is on the destination's file system, so that each file gets to its place with a rename.
@@ -22,7 +23,7 @@ from deployments.spec.formats.selection.gitignore import GITIGNORE
 from deployments.spec.formats.selection.select import RESULTS_FOLDER
 from dmsweb.client.retry import is_transient
 
-INCOMING, EARLIER, WITHHELD = "incoming", "earlier", "withheld"
+INCOMING, EARLIER, VERSIONS, WITHHELD = "incoming", "earlier", "versions", "withheld"
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,8 +8,8 @@ from pathlib import Path
 from deployments.spec.formats.selection.model import Reason, Selection
 from dmsweb.client.files.listing import Listings
 from dmsweb.client.files.selection.named_paths import find_link_target
-from dmsweb.client.files.selection.report import NAMED_MAX, format_include_options
-from dmsweb.client.reporting import Reporter
+from dmsweb.client.files.selection.report import format_include_options
+from dmsweb.client.reporting import NAMED_MAX, Reporter, join_first
 from workers.storage.browse.tree import format_file_name
 
 
@@ -19,7 +19,6 @@ def report_broken_links(output: Reporter, folder: Path, selection: Selection, li
     if not targets:
         return
     pairs = [f"{format_file_name(link)} -> {format_file_name(target)}" for link, target in targets.items()]
-    more = f" and {len(pairs) - NAMED_MAX:,} more" if pairs[NAMED_MAX:] else ""
     below = {f"{target}/" for target in targets.values()}
     omitted = [
         omission.path
@@ -28,7 +27,7 @@ def report_broken_links(output: Reporter, folder: Path, selection: Selection, li
         and any(target.startswith(f"{omission.path}/") for target in below)
     ]
     output.warn(
-        f"the targets of these links stay at home: {', '.join(pairs[:NAMED_MAX])}{more}",
+        f"the targets of these links stay at home: {join_first(pairs, str)}",
         f"{format_include_options(folder, omitted[:NAMED_MAX])} sends them"
         if omitted
         else "a link sends no credential",

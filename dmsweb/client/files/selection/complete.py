@@ -10,7 +10,8 @@ from deployments.spec.formats.selection.credentials import is_credential_path
 from deployments.spec.formats.selection.model import Omission, Purpose, Selection, SelectionRequest
 from deployments.spec.formats.selection.select import select_files
 from dmsweb.client.files.selection.local_folder import LocalFolder
-from dmsweb.client.files.selection.report import NAMED_MAX, format_include_options, format_omission
+from dmsweb.client.files.selection.report import format_include_options, format_omission
+from dmsweb.client.reporting import NAMED_MAX
 lazy from dmsweb.client.files.selection import build_sources
 
 

@@ -13,10 +13,10 @@ from pathlib import Path
 from typing import Final
 
 from deployments.spec.formats.selection.model import Omission, Reason
+from dmsweb.client.reporting import NAMED_MAX
 from node.machine.rules.quantities import format_byte_size
 from workers.storage.browse.tree import format_file_name
 
-NAMED_MAX: Final = 6
 # Sizes are only for information, so a large folder gets a lower bound instead of a long walk.
 MEASURED_MAX_FILES: Final = 1_000
 MEASURED_MAX_PATHS: Final = 20
@@ -46,9 +46,7 @@ class _Item:
 
 def describe_omissions(folder: Path, omissions: Sequence[Omission]) -> str:
     """Return one line with the paths that stay at home, the credentials and the largest first. Empty if none do."""
-    items = _group_omissions(
-        [omission for omission in omissions if not omission.path.endswith("__pycache__")]
-    )
+    items = _group_omissions(omissions)
     items.sort(key=lambda item: (item.reason is not Reason.CREDENTIAL, item.is_single_file))
     measured = [(item, *_measure(folder, item.omissions)) for item in items[:MEASURED_MAX_PATHS]]
     measured.sort(key=lambda row: (row[0].reason is not Reason.CREDENTIAL, row[2], -row[1]))

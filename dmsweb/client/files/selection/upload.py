@@ -1,19 +1,19 @@
 """Selects the files of a folder in which a command is going to work."""
 
+import posixpath
 import time
 from collections import Counter
-from collections.abc import Sequence
-from dataclasses import dataclass, field
+from collections.abc import Mapping, Sequence, Set
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.selection.model import Selection, SelectionRequest
+from deployments.spec.formats.selection.model import Reason, Selection, SelectionRequest
 from deployments.spec.formats.selection.select import select_files
 from dmsweb.client.files.listing import Listings
 from dmsweb.client.files.selection.broken_links import report_broken_links
-from dmsweb.client.files.selection.download_history import load_results, open_download_history
 from dmsweb.client.files.selection.local_folder import LocalFolder
 from dmsweb.client.files.selection.named_paths import (
     add_link_targets,
@@ -22,11 +22,14 @@ from dmsweb.client.files.selection.named_paths import (
     split_shell_words,
 )
 from dmsweb.client.files.selection.report import (
-    NAMED_MAX,
     describe_omissions,
     find_mentioned_paths,
     format_include_options,
 )
+from dmsweb.client.history.database import open_history
+from dmsweb.client.history.notes import FolderNotes
+from dmsweb.client.history.results import FOLDER, Result, ResultHistory
+from dmsweb.client.reporting import NAMED_MAX, join_first
 from dmsweb.client.session import SiteSession
 from dmsweb.home import Home
 from node.machine.rules.quantities import format_byte_size
@@ -34,6 +37,8 @@ from workers.storage.browse.tree import format_file_name
 
 LARGEST_NAMED_MAX = 3
 LISTINGS_VALID_S = 0.5
+# The topics of the notes about what has been said.
+OMITTED, SENT = "omitted", "sent"
 TOO_LARGE_HINT = (
     f"name what is not needed in .dmsignore, and bring large data into a volume with {DMS} volumes sync"
 )
@@ -65,6 +70,10 @@ class SelectedUpload:
     options: UploadOptions
     # The selection has listed these folders. The upload takes them out.
     listings: Listings = field(default_factory=dict)
+    # The paths that travel, and that downloads have brought.
+    earlier_results: Set[str] = frozenset()
+    # The ignored results of the person's own machines among them, which may go only to those.
+    private_results: Sequence[str] = ()
     selected_at: float = field(default_factory=time.monotonic)
 
     @property
@@ -87,49 +96,108 @@ class SelectedUpload:
 
 
 def select_upload(session: SiteSession, folder: Path, options: UploadOptions) -> SelectedUpload:
-    """Decide what travels, and say what does not. Raises Refusal if it is too much, before any file is read."""
+    """Decide what travels with an image, and say what does not. Raises Refusal if it is too much."""
     listings: Listings = {}
-    selection = select_upload_files(session.home, folder, options, listings)
+    with open_history(session.home, session.output) as history:
+        results = ResultHistory(history).load(folder.resolve())
+        request = _withhold_results(folder, build_selection_request(folder, options), results)
+        selection = select_requested_files(folder, options, request, listings)
+        upload = SelectedUpload(folder, selection, options, listings, results.keys() & selection.sent.keys())
+        announce_upload(session, upload, FolderNotes(history, folder.resolve()), request.arguments)
+    return upload
+
+
+def select_upload_files(home: Home, folder: Path, options: UploadOptions) -> Selection:
+    """Return what `select_upload` would send, without a word about it. Raises Refusal."""
+    with open_history(home) as history:
+        results = ResultHistory(history).load(folder.resolve())
+    request = _withhold_results(folder, build_selection_request(folder, options), results)
+    return select_requested_files(folder, options, request)
+
+
+def build_selection_request(folder: Path, options: UploadOptions) -> SelectionRequest:
+    """Return the paths that the options name. Raises InvalidArgument."""
+    return SelectionRequest(
+        included=add_link_targets(
+            folder, {*require_included_paths(folder, options.include), *options.required}
+        ),
+        arguments=find_named_paths(folder, options.command, options),
+        uses_dockerignore=options.uses_dockerignore,
+    )
+
+
+def _withhold_results(
+    folder: Path, request: SelectionRequest, results: Mapping[str, Result]
+) -> SelectionRequest:
+    """Keep unedited results at home, unless an argument names something in them, and not just the place for output."""
+    named = tuple(
+        f"{path}/"
+        for path in request.arguments & results.keys()
+        if results[path].stamp != FOLDER or posixpath.dirname(path) in results
+    )
+    unedited = (path for path, result in results.items() if result.is_expendable(folder / path))
+    return replace(request, withheld_results={path for path in unedited if not f"{path}/".startswith(named)})
+
+
+def select_requested_files(
+    folder: Path, options: UploadOptions, request: SelectionRequest, listings: Listings | None = None
+) -> Selection:
+    """Return what travels, before any large file is read. Raises Refusal."""
+    only = None
+    if options.is_required_only:
+        only = {*request.included, *(path for path in request.results if not (folder / path).is_dir())}
+    return select_files(LocalFolder(folder, only, listings=listings), request)
+
+
+def find_named_paths(folder: Path, words: Sequence[str], options: UploadOptions) -> set[str]:
+    """Return the existing paths that the words name, with the targets of their links."""
+    return add_link_targets(
+        folder, find_argument_paths(folder, words, mount=options.mount, workdir=options.workdir)
+    )
+
+
+def announce_upload(
+    session: SiteSession, upload: SelectedUpload, notes: FolderNotes, arguments: Set[str]
+) -> None:
+    """Say what is new about the paths that stay at home, or travel although Git ignores them. Raises Refusal."""
+    folder, selection, options = upload.folder, upload.selection, upload.options
     require_within_limits(selection, f"the folder {folder}")
-    if line := describe_omissions(folder, selection.omissions):
+
+    omissions = {
+        omission.path: omission for omission in selection.omissions if Reason.TOOLING not in omission.reasons
+    }
+    reasons = {path: str(omission.reasons.value) for path, omission in omissions.items()}
+    reasons = {path: reasons[path] for path in notes.list_new(OMITTED, reasons)}
+    if line := describe_omissions(folder, [omissions[path] for path in reasons]):
         session.output.log(line)
+
+    own = selection.ignored - upload.earlier_results
+    sizes = {
+        argument: [selection.sent[path] for path in own if f"{path}/".startswith(f"{argument}/")]
+        for argument in (sorted(arguments) if own else ())
+    }
+    amounts = {path: f"{len(files)} {sum(files)}" for path, files in sizes.items() if files}
+    if sent := notes.list_new(SENT, amounts):
+        names = join_first(
+            sent, lambda path: f"{format_file_name(path)} ({format_byte_size(sum(sizes[path]))})"
+        )
+        session.output.log(f"sending what the command names, although Git ignores it: {names}")
+    if session.has_reader:
+        notes.save(OMITTED, reasons)
+        notes.save(SENT, {path: amounts[path] for path in sent})
+
     # A word of a shell script is too weak a sign to send a file. A folder may be only the place for the output.
-    withheld = _find_arguments(folder, split_shell_words(options.command), options) - selection.sent.keys()
+    words = split_shell_words(options.command)
+    withheld = (
+        find_argument_paths(folder, words, mount=options.mount, workdir=options.workdir)
+        - selection.sent.keys()
+    )
     for path in sorted(path for path in withheld if (folder / path).is_file())[:NAMED_MAX]:
         session.output.warn(
             f"the command names {format_file_name(path)}, which stays at home",
             f"{format_include_options(folder, [path])} sends it",
         )
-    report_broken_links(session.output, folder, selection, listings)
-    _mark_sent_results(session, folder, selection)
-    return SelectedUpload(folder, selection, options, listings)
-
-
-def _mark_sent_results(session: SiteSession, folder: Path, selection: Selection) -> None:
-    if paths := load_results(session.home, folder).keys() & selection.sent.keys():
-        top = folder.resolve()
-        with open_download_history(session.home, session.output) as history:
-            for path in paths:
-                history.mark_as_input(top / path)
-
-
-def select_upload_files(
-    home: Home, folder: Path, options: UploadOptions, listings: Listings | None = None
-) -> Selection:
-    """Return what travels. `home` has the list of earlier results. Raises Refusal."""
-    included = add_link_targets(folder, {*require_included_paths(folder, options.include), *options.required})
-    request = SelectionRequest(
-        included=included,
-        arguments=add_link_targets(folder, _find_arguments(folder, options.command, options)),
-        results=load_results(home, folder),
-        uses_dockerignore=options.uses_dockerignore,
-    )
-    only = included if options.is_required_only else None
-    return select_files(LocalFolder(folder, only, listings=listings), request)
-
-
-def _find_arguments(folder: Path, words: Sequence[str], options: UploadOptions) -> set[str]:
-    return find_argument_paths(folder, words, mount=options.mount, workdir=options.workdir)
+    report_broken_links(session.output, folder, selection, upload.listings)
 
 
 def require_within_limits(

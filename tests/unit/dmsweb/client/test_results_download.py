@@ -103,7 +103,7 @@ def test_chunks_that_are_here_do_not_travel(site: FakeSite) -> None:
     for file in (site.work / "out").iterdir():
         local = Path("out", file.name)
         assert (local.read_bytes(), local.stat().st_mtime_ns) == (file.read_bytes(), file.stat().st_mtime_ns)
-    assert [path.read_bytes() for path in Path(".dms-results/earlier").glob("*/out/*")] == [A + B]
+    assert [path.read_bytes() for path in Path(".dms-results/versions").glob("*/out/*")] == [A + B]
 
 
 def test_each_small_file_is_parsed_and_opened_once(site: FakeSite) -> None:

@@ -1,4 +1,4 @@
-"""Downloaded results destroy no file, mix no runs, and plant no code."""
+"""Downloaded results touch only the job's own paths, destroy no file, and plant no code."""
 
 import os
 import subprocess
@@ -15,6 +15,7 @@ from dmsweb.home import Home
 from tests.support.downloads import download_archive
 from workers.storage.browse.tree import FileOperationError
 
+OTHER_JOB = "f" * 64
 Capture = pytest.CaptureFixture[str]
 pytestmark = pytest.mark.slow
 
@@ -24,7 +25,7 @@ def session(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
     (tmp_path / "project").mkdir()
     (tmp_path / "outside").mkdir()
     monkeypatch.chdir(tmp_path / "project")
-    return SimpleNamespace(output=Output(), home=Home(tmp_path / "home"))
+    return SimpleNamespace(output=Output(), home=Home(tmp_path / "home"), has_reader=True)
 
 
 def write(files: dict[str, str]) -> None:
@@ -57,74 +58,94 @@ def copy(session: Any, place: str, *entries: str, **options: Any) -> list[str]:
 
 
 @pytest.mark.parametrize("download", [run, copy])
-def test_second_run_moves_the_first_one_aside(session: Any, download: Any, capfd: Capture) -> None:
-    download(session, "out", "checkpoint-300/lr=first", "model=first", "same=1")
-    assert os.listdir() == ["out"] and not capfd.readouterr().err  # noqa: PTH208
-    assert not download(session, "out", "checkpoint-100/lr=second", "model=", "same=1", attempt=2)
-    assert read("out") == {"checkpoint-100/lr": "second", "model": "", "same": "1"}
-    assert not Path("out/checkpoint-300").exists()
-    assert read_kept("earlier") == {"out/checkpoint-300/lr": "first", "out/model": "first"}
-    assert "2 earlier files were moved to .dms-results/earlier/" in capfd.readouterr().err
-
-
-def test_same_run_keeps_deleted_files_and_old_checkpoints_but_no_prefix_of_a_log(session: Any) -> None:
-    copy(session, "out", "step-1=a", "last=old", "log=one")
-    copy(session, "out", "step-2=b", "last=new", "log=one two")
-    assert read("out") == {"step-1": "a", "step-2": "b", "last": "new", "log": "one two"}
-    assert read_kept("earlier") == {"out/last": "old"}
-
-
-@pytest.mark.parametrize(
-    ("options", "is_moved"),
-    [
-        ({}, True),
-        ({"uploaded": {""}}, False),
-        ({"source": "/work/another-name"}, False),
-        ({"began_at": float("inf")}, False),
-        ({"began_at": 0}, False),
-    ],
-)
-def test_unknown_files_leave_only_a_folder_that_the_job_made(
-    session: Any, options: Any, is_moved: bool
+def test_download_leaves_alone_what_the_job_did_not_touch(
+    session: Any, download: Any, capfd: Capture
 ) -> None:
-    write({"out/local-run": "x", "out/plot.py": "code", "out/.env": "A=1", "out/env/pyvenv.cfg": ""})
-    run(session, "out", "model=m", **options)
-    assert set(read_kept("earlier")) == ({"out/local-run"} if is_moved else set())
+    write({"out/raw/labels": "own"})
+    download(session, "out", "checkpoint-300/lr=first", "model=first", "same=1", "log=one")
+    assert os.listdir() == ["out"] and not capfd.readouterr().err  # noqa: PTH208
+    entries = ("checkpoint-100/lr=second", "model=", "same=1", "log=one two")
+    assert not download(session, "out", *entries, job_id=OTHER_JOB)
+    assert read("out") == dict(entry.split("=") for entry in entries) | {
+        "checkpoint-300/lr": "first",
+        "raw/labels": "own",
+    }
+    assert (read_kept("earlier"), read_kept("versions")) == ({}, {"out/model": "first"})
+    assert "the earlier out/model went to .dms-results/versions/" in capfd.readouterr().err
 
 
-def test_run_without_files_moves_nothing(session: Any) -> None:
-    run(session, "out", "model=good")
-    run(session, "out", "logs/", attempt=2)
-    assert read("out") == {"model": "good"}
+def test_own_files_stay_for_good_and_results_keep_three_versions_and_the_largest(
+    session: Any, capfd: Capture
+) -> None:
+    write({"out/model": "own", "out/equal": "largest"})
+    for text in ("largest", "1", "2", "3", "4", "5"):
+        run(session, "out", f"model={text}", f"equal={text}")
+    write({"out/model": "edited"})
+    run(session, "out", "model=6")
+
+    def list_kept(kind: str, name: str) -> list[str]:
+        return sorted(path.read_text() for path in Path(".dms-results", kind).glob(f"*/out/{name}"))
+
+    assert list_kept("earlier", "model") == ["edited", "own"]
+    assert list_kept("earlier", "equal") == ["largest"]
+    assert list_kept("versions", "model") == ["2", "3", "4", "largest"]
+    assert "the newest 3 versions and the largest are kept" in (said := capfd.readouterr().err)
+    assert "delete" not in said
 
 
-def test_inputs_and_downloads_to_other_places_are_no_leftovers(session: Any) -> None:
-    write({"data/.gitkeep": ""})
-    run(session, ".", "data/clean=c", "data/temporary=t", "score=1", uploaded={"", "data"})
-    copy(session, "data/other-job", "model=m", attempt=3)
-    select_upload(session, Path(), UploadOptions(command=["data/clean"]))
-    run(session, ".", "data/cache=x", attempt=2, uploaded={"", "data"})
-    assert read_kept("earlier") == {"data/temporary": "t"}
+def test_job_deletes_only_unedited_results(session: Any, tmp_path: Path, capfd: Capture) -> None:
+    write({"own": "own", "../outside/file": "behind a link"})
+    Path("link").symlink_to(tmp_path / "outside")
+    run(session, ".", "old/step=1", "mixed/step=1", "mixed/edited=1", "was-folder/step=1")
+    write({"mixed/edited": "by hand"})
+    deleted = [
+        "own",
+        "old",
+        "old/step",
+        "mixed",
+        "mixed/step",
+        "mixed/edited",
+        "link/file",
+        "absent",
+        "was-folder",
+        "was-folder/step",
+    ]
+
+    run(session, ".", "was-folder=file", job_id=OTHER_JOB, deleted=deleted)
+
+    assert read() == {"own": "own", "mixed/edited": "by hand", "was-folder": "file"}
+    assert not Path("old").exists() and Path("link/file").exists()
+    assert read_kept("versions") == {"old/step": "1", "mixed/step": "1", "was-folder/step": "1"}
+    assert "deleted in the job, but not here: mixed/edited, own\n" in capfd.readouterr().err
 
 
-def test_output_folders_below_the_projects_own_folders_are_separate(session: Any) -> None:
-    write({"tools/train.py": ""})
-    run(session, ".", "tools/data/clean=c", "tools/out/first=1", "tools/score=1", uploaded={"", "tools"})
-    run(session, ".", "tools/out/second=2", attempt=2, uploaded={"", "tools"})
-    assert read_kept("earlier") == {"tools/out/first": "1"}
-    options = UploadOptions(command=["--output_dir", "out"], workdir="tools")
-    assert set(select_upload(session, Path(), options).selection.sent) == {"tools", "tools/train.py"}
+def test_later_attempt_replaces_and_deletes_what_the_earlier_one_brought_but_no_copy(session: Any) -> None:
+    began_at = time.time()
+    run(session, ".", "out/step-1=a", "out/last=1", began_at=began_at)
+    copy(session, "kept", "step-1=a", attempt=0)
+    assert not run(session, ".", "out/step-2=b", "out/last=2", attempt=2, began_at=began_at)
+    assert read() == {"out/step-2": "b", "out/last": "2", "kept/step-1": "a"}
 
 
-def test_git_and_uploads_ignore_moved_files_and_tracked_ones_stay(session: Any) -> None:
-    write({"out/README": "tracked", "out/old": "x"})
-    subprocess.run("git init -q && git add out/README", shell=True, check=True)  # noqa: S602
+def test_result_of_another_job_since_the_upload_stays(session: Any) -> None:
+    began_at = time.time()
+    run(session, ".", "score=first", began_at=began_at)
+    (problem,) = run(session, ".", "score=second", job_id=OTHER_JOB, began_at=began_at)
+    assert read() == {"score": "first", "score.ffffffff": "second"} and "score has changed here" in problem
+
+
+def test_run_that_started_over_names_the_files_that_remain(session: Any, capfd: Capture) -> None:
+    run(session, ".", "out/step-300=a", "other/file=a")
+    run(session, ".", "out/step-100=b", job_id=OTHER_JOB, starts_over=True)
+    assert capfd.readouterr().err == "files of an earlier run remain beside the new ones: out/step-300\n"
+
+
+def test_git_and_uploads_ignore_kept_files(session: Any) -> None:
+    write({"out/model": "own"})
+    subprocess.run(["git", "init", "-q"], check=True)
     run(session, "out", "model=m")
-    assert read_kept("earlier") == {"out/old": "x"}
-    assert (
-        subprocess.check_output(["git", "status", "-s", "-uall"], text=True)
-        == "A  out/README\n?? out/model\n"
-    )
+    assert read_kept("earlier") == {"out/model": "own"}
+    assert subprocess.check_output(["git", "status", "-s", "-uall"], text=True) == "?? out/model\n"
     sent = select_upload(session, Path(), UploadOptions(include=["."])).selection.sent
     assert not [path for path in sent if path.startswith(".dms-results")]
 
@@ -179,7 +200,7 @@ def test_code_arrives_beside_its_place_in_a_project(session: Any, capfd: Capture
         "google/protobuf.py",
         "uv.toml",
     ]
-    results = {"model.pt": "theirs", "out/modeling.py": "theirs"}
+    results = {"model.pt": "theirs", "out/modeling.py": "theirs", "plots.ipynb": "theirs"}
     assert not run(
         session, ".", *(f"{name}=theirs" for name in [*code, *results]), uploaded={"", "conf", "src"}
     )

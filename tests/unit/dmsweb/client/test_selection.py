@@ -41,7 +41,7 @@ def top(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def make_session(top: Path) -> Any:
-    return SimpleNamespace(home=Home(top.parent / "home"), output=Output())
+    return SimpleNamespace(home=Home(top.parent / "home"), output=Output(), has_reader=True)
 
 
 def send(top: Path, **options: Any) -> set[str]:
@@ -195,16 +195,28 @@ def test_own_files_among_the_results_travel(top: Path) -> None:
     assert send(top, command=["--output_dir", "out"]) == {"train.py", "out/settings", "out/notes"}
 
 
-def test_one_line_names_what_stayed_without_walking_a_large_folder(top: Path, capfd: Capture) -> None:
-    write_files(top, {f".venv/{number}": "x" for number in range(1_100)})
+def test_each_path_that_stays_is_named_once_without_walking_a_large_folder(top: Path, capfd: Capture) -> None:
+    write_files(top, {f"big/{number}": "x" for number in range(1_100)})
     write_files(top, {f"data/{number}.csv": "xx" for number in range(10)})
-    write_files(top, {".env": "A=1", ".gitignore": "*.csv", "__pycache__/a": ""})
+    write_files(top, {".env": "A=1", ".gitignore": "*.csv\nbig", "__pycache__/a": "", ".venv/a": ""})
     download(top, {"out/model": "m"}, "out")
     send(top)
     assert capfd.readouterr().err == (
-        "stayed at home: .env (credential, 3 B), .venv/ (over 1,000 files and 1001 B), 10 paths in data/ (20 B), "
+        "stayed at home: .env (credential, 3 B), big/ (over 1,000 files and 1001 B), 10 paths in data/ (20 B), "
         "out/ (earlier results, 1 B); --include PATH sends one\n"
     )
+    write_files(top, ["new.csv"])
+    send(top)
+    assert capfd.readouterr().err == "stayed at home: new.csv (7 B); --include PATH sends one\n"
+
+
+def test_ignored_argument_is_announced_whenever_its_content_is_new(top: Path, capfd: Capture) -> None:
+    write_files(top, {".gitignore": "data", "data/a": "1"})
+    for files in ({}, {}, {"data/b": "22"}):
+        write_files(top, files)
+        send(top, command=["--data", "data"])
+    line = "sending what the command names, although Git ignores it: data ({} B)"
+    assert capfd.readouterr().err.splitlines() == [line.format(1), line.format(3)]
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,94 @@
+"""The file in which the client keeps its history. Paths in it are resolved."""
+
+import sqlite3
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, Final
+
+from dmsweb.client.reporting import Reporter
+from dmsweb.home import Home
+
+FILE: Final = "downloads.sqlite3"
+LOCK_TIMEOUT_S: Final = 30.0
+_SCHEMA: Final = """
+    CREATE TABLE IF NOT EXISTS results (
+        path BLOB PRIMARY KEY, stamp TEXT, job TEXT, attempt INTEGER, site TEXT, noted_at REAL, overlap INTEGER
+    ) WITHOUT ROWID;
+    CREATE TABLE IF NOT EXISTS jobs (id TEXT PRIMARY KEY, folder BLOB, record TEXT) WITHOUT ROWID;
+    CREATE INDEX IF NOT EXISTS jobs_by_folder ON jobs (folder);
+    CREATE TABLE IF NOT EXISTS notes (path BLOB, topic TEXT, value TEXT, PRIMARY KEY (path, topic)) WITHOUT ROWID;
+"""
+# Release 0.7 had the tables `arrivals` and `projects`.
+_MIGRATION: Final = """
+    BEGIN IMMEDIATE;
+    CREATE TABLE IF NOT EXISTS arrivals (path, top, stamp, run);
+    CREATE TABLE IF NOT EXISTS projects (job, folder);
+    INSERT OR REPLACE INTO results SELECT path, stamp, substr(run, 1, instr(run, '/') - 1), 0, '', 0, 0 FROM arrivals;
+    INSERT OR IGNORE INTO jobs SELECT job, folder, '{}' FROM projects;
+    DROP TABLE arrivals;
+    DROP TABLE projects;
+    COMMIT;
+"""
+
+
+class History:
+    """The open file. After an `error` it knows nothing, so all files count as the person's own."""
+
+    def __init__(self, home: Home) -> None:
+        self.error: Exception | None = None
+        self._connection: sqlite3.Connection | None = None
+        try:
+            home.root.mkdir(mode=0o700, parents=True, exist_ok=True)
+            if not home.path(FILE).exists():  # closing a handle would drop the locks of another thread
+                home.path(FILE).touch(mode=0o600)
+            self._connection = sqlite3.connect(home.path(FILE), timeout=LOCK_TIMEOUT_S)
+            self._connection.executescript(_SCHEMA)
+            if self.query("SELECT 1 FROM sqlite_master WHERE name = 'arrivals'"):
+                self._connection.executescript(_MIGRATION)
+        except (OSError, sqlite3.Error) as error:
+            self.close(error)
+
+    def query(self, statement: str, *values: object) -> list[Any]:
+        """Return the rows of a query."""
+        try:
+            return self._connection.execute(statement, values).fetchall() if self._connection else []
+        except sqlite3.Error as error:
+            self.close(error)
+            return []
+
+    def write(self, statement: str, rows: Iterable[Sequence[object]]) -> None:
+        """Execute a statement for each row, and commit."""
+        try:
+            if self._connection:
+                self._connection.executemany(statement, rows)
+                self._connection.commit()
+        except sqlite3.Error as error:
+            self.close(error)
+
+    def close(self, error: Exception | None = None) -> None:
+        """Stop using the file."""
+        if self._connection:
+            self._connection.close()
+        self._connection, self.error = None, self.error or error
+
+
+@contextmanager
+def open_history(home: Home, output: Reporter | None = None) -> Iterator[History]:
+    """Open the history. If it cannot be used, the work goes on, with a warning to `output`."""
+    history = History(home)
+    try:
+        yield history
+    finally:
+        history.close()
+        if history.error and output:
+            output.warn(
+                f"{home.path(FILE)} cannot be used ({history.error}), so results count as your own files",
+                "delete that file, or set DMS_HOME to a folder of yours",
+            )
+
+
+def bound_paths_below(folder: Path) -> tuple[bytes, bytes]:
+    """Return the two values between which the paths below a folder are sorted. The first is their prefix."""
+    top = bytes(folder).rstrip(b"/")
+    return top + b"/", top + b"0"

@@ -1,0 +1,190 @@
+"""The results that have come back are part of a script's project, and doubtful files travel only after a question."""
+
+import os
+import sqlite3
+import time
+from contextlib import closing
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from dmsweb.cli.common.output import Output
+from dmsweb.client.files.selection.upload import UploadOptions
+from dmsweb.client.history.database import FILE, open_history
+from dmsweb.client.history.jobs import JobRecord, find_job, save_job
+from dmsweb.client.history.results import read_stamp
+from dmsweb.client.rerun import superseded
+from dmsweb.client.script import project_upload
+from dmsweb.client.script.lender import Lender
+from dmsweb.client.script.project_upload import RunCircumstances, select_project_upload
+from dmsweb.home import Home
+from tests.support.downloads import download_archive
+from tests.support.folders import list_sent_files, write_files
+
+FRIEND = Lender("did:key:friend", "pc")
+
+
+class Laptop:
+    """A project in which Git ignores `data`, `runs` and `wandb`."""
+
+    def __init__(self, folder):
+        self.top = write_files(folder / "lab", {".gitignore": "data\nruns\nwandb"})
+        self.session = SimpleNamespace(home=Home(folder / "home"), output=Output(), has_reader=True)
+        self.questions = []
+
+    def receive(self, job_id, script, *entries, **options):
+        with open_history(self.session.home) as history:
+            save_job(history, job_id, JobRecord(folder=self.top, mappings=[], script=script))
+        entries = (f"results/{entry}" for entry in entries)
+        download_archive(
+            self.session, self.top, *entries, source="/work", job_id=job_id, uploaded={""}, **options
+        )
+
+    def select(
+        self,
+        *words,
+        script="train.py",
+        lender=None,
+        answer=None,
+        starts_over=False,
+        continued_id="",
+        **options,
+    ):
+        run = RunCircumstances(
+            script=script,
+            starts_over=starts_over,
+            continued_id=continued_id,
+            find_lender=lambda: lender,
+            ask=lambda question: self.questions.append(question) or answer,
+        )
+        return select_project_upload(self.session, self.top, UploadOptions(command=words, **options), run)
+
+    def send(self, *words, **options):
+        return list_sent_files(self.top, self.select(*words, **options).selection) - {
+            ".gitignore",
+            ".dmsignore",
+        }
+
+
+@pytest.fixture
+def laptop(tmp_path, monkeypatch):
+    laptop = Laptop(tmp_path)
+    monkeypatch.chdir(laptop.top)
+    return laptop
+
+
+def test_ignored_results_travel_but_not_the_own_files_beside_them(laptop, capfd):
+    write_files(laptop.top, {"data/raw/labels": "own", ".dmsignore": "**/*.tmp"})
+    laptop.receive("a", "prepare.py", "data/clean/train=1", "data/clean/cache.tmp=1", "data/gone=1")
+    laptop.receive("b", "train.py", "runs/first/model=1", "runs/edited=1")
+    write_files(laptop.top, {"runs/edited": "by hand", "runs/notes": "own"})
+    (laptop.top / "data/gone").unlink()
+
+    assert laptop.send() == {"data/clean/train", "runs/first/model", "runs/edited"}
+    assert "finds what the script wrote earlier: runs/; --no-resume starts over" in capfd.readouterr().err
+    write_files(laptop.top, {"data/gone": "own"})
+    assert "data/gone" not in laptop.send()
+
+
+def test_own_file_that_takes_its_place_again_does_not_go_to_a_lender(laptop):
+    write_files(laptop.top, {"data/labels": "private"})
+    laptop.receive("a", "train.py", "data/labels=theirs", site=FRIEND.did)
+    assert laptop.send(lender=FRIEND) == {"data/labels"}
+    next(laptop.top.glob(".dms-results/earlier/*/data/labels")).rename(laptop.top / "data/labels")
+    assert not laptop.send(lender=FRIEND)
+
+
+def test_run_that_starts_over_lacks_only_what_other_jobs_of_its_script_wrote(laptop):
+    laptop.receive("a", "prepare.py", "data/train=1")
+    laptop.receive("b", "train.py", "runs/old=1", "runs/edited=1", "score=1")
+    laptop.receive("c", "train.py", "runs/own=1")
+    write_files(laptop.top, {"runs/edited": "by hand"})
+    assert laptop.send("--out", "runs", starts_over=True) == {"data/train", "runs/edited"}
+    assert laptop.send(starts_over=True, continued_id="c") == {"data/train", "runs/edited", "runs/own"}
+    assert "runs/old" in laptop.send(starts_over=True, include=["runs"])
+
+
+def test_script_in_a_home_folder_gets_only_the_results_of_that_folder(laptop):
+    laptop.receive("a", "prepare.py", "out/vocabulary=1")
+    write_files(laptop.top, ["train.py", "diary", "out/letter"])
+    download_archive(laptop.session, laptop.top / "other", "results/model=1")
+    assert laptop.send(required=["train.py"], is_required_only=True) == {"train.py", "out/vocabulary"}
+
+
+@pytest.mark.parametrize(
+    "words", [["--data", "data"], ["--log_dir=data"], ["paths.root=data"], ["./data"], ["-x", "data/"]]
+)
+def test_word_that_is_meant_as_a_path_needs_no_question(laptop, words):
+    write_files(laptop.top, ["data/a"])
+    assert (laptop.send(*words), laptop.questions) == ({"data/a"}, [])
+
+
+@pytest.mark.parametrize(
+    ("answer", "sent", "questions"), [(None, set(), 2), (False, set(), 1), (True, {"wandb/a"}, 1)]
+)
+def test_bare_word_is_asked_once(laptop, capfd, answer, sent, questions):
+    write_files(laptop.top, ["wandb/a"])
+    assert [laptop.send("--report_to", "wandb", answer=answer) for _ in range(2)] == [sent] * 2
+    assert len(laptop.questions) == questions
+    assert capfd.readouterr().err.count("to send it, write ./wandb") == (2 if answer is None else 0)
+
+
+@pytest.mark.parametrize(("answer", "questions"), [(None, 2), (False, 1), (True, 1)])
+def test_ignored_results_of_own_machines_go_to_a_lender_only_after_a_question(
+    laptop, capfd, answer, questions
+):
+    laptop.receive("a", "prepare.py", "data/private=1", "vocabulary=1")
+    laptop.receive("b", "train.py", "runs/model=1", site=FRIEND.did)
+    assert laptop.select().private_results == ["data"]
+
+    expected = {"vocabulary", "runs/model"} | ({"data/private"} if answer else set())
+    assert [laptop.send(lender=FRIEND, answer=answer) for _ in range(2)] == [expected] * 2
+    assert len(laptop.questions) == questions
+    assert ("add --include data, or --own-machines" in capfd.readouterr().err) == (answer is None)
+    assert "data/private" in laptop.send(lender=FRIEND, include=["data"])
+
+
+def test_large_results_are_named_before_they_first_travel(laptop, monkeypatch, capfd):
+    monkeypatch.setattr(project_upload, "LARGE_RESULTS_BYTES", 5)
+    laptop.receive("a", "train.py", "there/model=123456", site=FRIEND.did)
+    assert laptop.send(lender=FRIEND) and not laptop.questions
+    laptop.receive("b", "train.py", "here/model=123456")
+
+    assert laptop.send(lender=FRIEND, answer=False) == {"there/model"}
+    assert [laptop.send(lender=FRIEND) for _ in range(2)] == [{"here/model", "there/model"}] * 2
+    assert capfd.readouterr().err.count("6 B of earlier results have to travel to pc: here/") == 1
+
+
+def test_continued_job_learns_what_was_deleted_or_edited_since_it_began(laptop, monkeypatch):
+    laptop.receive("earlier", "train.py", "before=1")
+    (laptop.top / "before").unlink()
+    laptop.select()
+    began_at = time.time()
+    laptop.receive(
+        "a", "train.py", "out/a=1", "runs/bad 1=1", "runs/edited=1", "runs/same=1", "runs/rotated=1"
+    )
+    laptop.receive("a", "train.py", "runs/next=1", attempt=2, deleted=["runs/rotated"])
+    for path in ("out/a", "runs/bad 1"):
+        os.remove(path)  # noqa: PTH107
+    Path("out").rmdir()
+    write_files(laptop.top, {"runs/edited": "by hand"})
+    laptop.select()
+
+    arguments = (laptop.session.home, laptop.top, "a", began_at)
+    assert superseded.list_superseded_paths(*arguments) == ["out", "runs/bad%201", "runs/edited"]
+    monkeypatch.setattr(superseded, "PATHS_MAX", 2)
+    assert superseded.list_superseded_paths(*arguments) == ["out", "runs"]
+
+
+def test_history_of_release_0_7_is_migrated(laptop):
+    model = write_files(laptop.top, ["runs/model"]) / "runs/model"
+    laptop.session.home.root.mkdir()
+    with closing(sqlite3.connect(laptop.session.home.path(FILE))) as old, old:
+        old.executescript(
+            "CREATE TABLE arrivals (path, top, stamp, run); CREATE TABLE projects (job, folder)"
+        )
+        old.execute("INSERT INTO arrivals VALUES (?, ?, ?, 'a/1')", (bytes(model), b"", read_stamp(model)))
+        old.execute("INSERT INTO projects VALUES ('a', ?)", [bytes(laptop.top)])
+    assert (laptop.send(), laptop.send(starts_over=True)) == ({"runs/model"}, set())
+    assert [mapping.here for mapping in find_job(laptop.session.home, "a").mappings] == [laptop.top]
