@@ -9,6 +9,7 @@ from deployments.spec.ensemble.workload.python import PythonEnvironment
 from deployments.spec.formats.entries import FILE, is_digest
 from deployments.spec.python.chosen_folder import ChosenFolder, ProjectCommand
 from deployments.spec.python.dependencies import READ_MAX_BYTES
+from deployments.spec.python.notebooks import list_runner_packages
 from deployments.storage.files.project_folder import UploadedFolder
 from deployments.storage.files.services import get_upload_store
 
@@ -49,5 +50,6 @@ def find_project_execution(
         project=str(project.folder),
         dependencies=project.dependencies.file if project.dependencies else "",
         package=project.workspace_member,
+        additions=list_runner_packages(command.words),
     )
     return ProjectExecution(project.choose_image(), tuple(command.words), python)

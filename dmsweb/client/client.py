@@ -21,6 +21,7 @@ from dmsweb.client.callbacks import CallbackReporter, Progress
 from dmsweb.client.comparison import Comparison, Goal, fetch_comparison
 from dmsweb.client.errors import InvalidArgument, add_hints_to_refusals
 from dmsweb.client.files.compose import ComposeFiles
+from dmsweb.client.files.results.mapping import ResultMapping
 from dmsweb.client.files.source import finish_ensemble_text, read_project_files
 from dmsweb.client.files.uploads import Uploads
 from dmsweb.client.job import Job
@@ -200,8 +201,8 @@ class Client:
     ) -> Job | JobArray:
         """Submit a script or a command, and return without waiting for it.
 
-        A script, such as "train.py", stands in place of the image, and `command` has its arguments. It runs in a copy
-        of its project, with the project's packages. So does any other program with `project=True`.
+        A script or notebook, such as "train.py", stands in place of the image, and `command` has its arguments. It runs
+        in a copy of its project, with the project's packages. So does any other program with `project=True`.
         `python` chooses its version, such as "3.11", and `base_image` an image of your own.
 
         If the last job of this script, or of this `name`, has failed or was stopped, it continues with today's code and
@@ -250,6 +251,9 @@ class Client:
             max_runtime_s=arguments.parse_seconds("max_runtime", max_runtime),
             team=team,
         )
+        result_mappings = list(map(ResultMapping.parse, arguments.list_result_paths(results)))
+        if script:
+            result_mappings = script.add_notebook_result(result_mappings)
         task = SingleTask(
             executor="process" if image is None else "docker",
             image=first_word,
@@ -265,7 +269,7 @@ class Client:
             ports=list_texts("ports", ports),
             volumes=list_texts("volumes", volumes),
             datasets=list_texts("datasets", datasets),
-            results=arguments.list_result_paths(results),
+            results=[mapping.path for mapping in result_mappings],
             has_upload=folder is not None,
             workdir=arguments.parse_text("workdir", workdir),
             user=arguments.parse_text("user", user),

@@ -190,20 +190,21 @@ function describeCommand() {
 function chooseScript(path) {
   const word = /^[\w./-]+$/.test(path) ? path : `'${path.replaceAll("'", "'\\''")}'`;
   const start = path.endsWith(".py") ? `${image.value.trim() ? "python " : ""}${word}` : `./${word}`;
-  const earlier = /^\s*(python3? +)?(\S*'.*?\.(py|sh)'|\S+\.(py|sh))(?= |$)/.exec(command.value);
+  const earlier = /^\s*(python3? +)?(\S*'.*?\.(py|sh|ipynb)'|\S+\.(py|sh|ipynb))(?= |$)/.exec(command.value);
   fill(command, start + (earlier ? command.value.slice(earlier[0].length) : ""));
 }
 
 // Lists the scripts, those at the top first, and chooses the obvious one.
 function offerScripts(entries) {
   const paths = entries
-    .filter(({ file }) => /(?<!^__init__|^setup)\.(py|sh)$/.test(file?.name ?? ""))
+    .filter(({ file }) => /(?<!^__init__|^setup)\.(py|sh)$|(?<!\.out|-checkpoint)\.ipynb$/.test(file?.name ?? ""))
     .sort((one, other) => one.steps.length - other.steps.length || order(one, other))
     .slice(0, SCRIPTS_SHOWN)
     .map(({ steps }) => steps.join("/"));
   scripts.replaceChildren(new Option("Choose one", ""), ...paths.map((path) => new Option(path)));
   document.getElementById("script-row").hidden = !paths.length;
-  const obvious = paths.length === 1 ? paths[0] : USUAL_SCRIPTS.find((path) => paths.includes(path));
+  const programs = paths.length === 1 ? paths : paths.filter((path) => !path.endsWith(".ipynb"));
+  const obvious = programs.length === 1 ? programs[0] : USUAL_SCRIPTS.find((path) => paths.includes(path));
   if (!obvious || command.value.trim()) return;
   scripts.value = obvious;
   chooseScript(obvious);

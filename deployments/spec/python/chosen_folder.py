@@ -11,6 +11,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.text import decode_text_file
 from deployments.spec.python.dependencies import Project, find_project
 from deployments.spec.python.images import VERSION_FILE
+from deployments.spec.python.notebooks import NOTEBOOK_SUFFIX, expand_notebook_command, is_notebook
 
 TOP: Final = Path("/work")
 
@@ -61,7 +62,8 @@ class ProjectCommand:
             words[0] = f"./{words[0]}"
         script = _find_script(folder, words, start)
         origin = script.parent if script else start
-        return cls(words, find_project(folder, origin if origin.is_relative_to(TOP) else TOP, script), script)
+        project = find_project(folder, origin if origin.is_relative_to(TOP) else TOP, script)
+        return cls(expand_notebook_command(words), project, script)
 
     def list_required_paths(self) -> set[str]:
         """Return the paths that always travel. The site chooses the image later, so it needs each version file."""
@@ -73,10 +75,11 @@ class ProjectCommand:
 
 def _find_script(folder: ChosenFolder, words: Sequence[str], start: Path) -> Path | None:
     for index, word in enumerate(words):
-        is_program = index == 0 and word.startswith(("./", "../"))
+        is_program = index == 0 and (word.startswith(("./", "../")) or is_notebook(word))
         is_python_script = index == 1 and words[0] in ("python", "python3") and word.lower().endswith(".py")
         is_script = is_program or is_python_script
-        if (is_script or word.endswith((".py", ".sh"))) and folder.has_file(path := _join_path(start, word)):
+        may_be_script = is_script or word.endswith((".py", ".sh", NOTEBOOK_SUFFIX))
+        if may_be_script and folder.has_file(path := _join_path(start, word)):
             return path
         if is_script:
             missing = posixpath.relpath(_join_path(start, word), TOP)

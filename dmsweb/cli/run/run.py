@@ -334,6 +334,8 @@ def run(
         script = ScriptRun.find(words, script_options, folder) if takes_image else None
         image, command = ("", words) if service or script else _split_image_and_command(words, executor)
         result_mappings = list(map(script.map_result if script else ResultMapping.parse, results))
+        if script:
+            result_mappings = script.add_notebook_result(result_mappings)
         task = SingleTask(
             executor=executor,
             image=image,

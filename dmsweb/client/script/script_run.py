@@ -6,7 +6,7 @@ import re
 import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 
 from capabilities.rules.refusal import Refusal
 from deployments.monitoring.code import COMMIT, UNCOMMITTED
@@ -15,6 +15,12 @@ from deployments.spec.ensemble.workload.python import PythonEnvironment
 from deployments.spec.formats.selection.arguments import is_provided_in_job
 from deployments.spec.python.dependencies import Project, find_project
 from deployments.spec.python.local_path import LOCAL_PATH_VARIABLE, encode_local_paths
+from deployments.spec.python.notebooks import (
+    derive_output_path,
+    expand_notebook_command,
+    is_notebook,
+    list_runner_packages,
+)
 from dmsweb.client.errors import InvalidArgument
 from dmsweb.client.files.results.mapping import ResultMapping
 from dmsweb.client.files.selection.git import read_commit
@@ -102,20 +108,23 @@ class ScriptRun:
             raise InvalidArgument(
                 "a script excludes --entrypoint and --sleep-after; they need the form run --upload . IMAGE COMMAND"
             )
-        dependencies = self.project.dependencies
+        dependencies, command = (
+            self.project.dependencies,
+            expand_notebook_command(self._translate_words(task)),
+        )
         python = PythonEnvironment(
             project=self._map_to_container(self.project.folder),
             dependencies=dependencies.file if dependencies else "",
             package=self.project.workspace_member,
             extras=tuple(self.options.extras),
             groups=tuple(self.options.groups),
-            additions=tuple(self.options.additions),
+            additions=(*self.options.additions, *list_runner_packages(command)),
         )
         return replace(
             task,
             image=self.options.image or self.project.choose_image(self.options.python),
             image_entrypoint=not self.options.image,
-            command=self._translate_words(task),
+            command=command,
             python=python,
             has_upload=True,
             workdir=task.workdir or self._map_to_container(self.start),
@@ -180,6 +189,16 @@ class ScriptRun:
             return ResultMapping(path, mapping.here if mapping.chosen else Path(mapping.path).expanduser())
         is_elsewhere = self.start != Path.cwd() and not mapping.chosen
         return replace(mapping, here=self.start / mapping.here) if is_elsewhere else mapping
+
+    def add_notebook_result(self, mappings: Sequence[ResultMapping]) -> list[ResultMapping]:
+        """Return the named results, and the executed notebook unless they have it. Without any, all comes back."""
+        if not (mappings and self.command.file and is_notebook(self.command.words[0])):
+            return list(mappings)
+        here = Path(derive_output_path(str(self.command.file)))
+        path, start = self._map_to_container(here), self._map_to_container(self.start)
+        named = (posixpath.normpath(posixpath.join(start, mapping.path)) for mapping in mappings)
+        is_named = any(PurePosixPath(path).is_relative_to(top) for top in named)
+        return list(mappings) if is_named else [*mappings, ResultMapping(path, here)]
 
     def explain_failure(self, output: str) -> list[str]:
         """Return hints for a job that has failed with this output."""

@@ -109,6 +109,14 @@ def test_other_first_word_is_an_image(site, top, words):
         ("python -m pytest", {}, "write --project python -m pytest"),
         ("./go.sh", {"go.sh": ""}, "chmod +x ./go.sh"),
         ("./data", {"data/a": ""}, "is a folder"),
+        ("data/", {"data/a": ""}, "is a folder"),
+        ("data.csv", {"data.csv": ""}, "write --project PROGRAM data.csv"),
+        ("train.R --fast", {"train.R": ""}, "write ./train.R after chmod +x"),
+        ("Makefile all", {"Makefile": ""}, "is a file here"),
+        ("redis", {"redis": ""}, "for the image, write redis:latest"),
+        ("plot.ipynb", {}, "plot.ipynb: no such file in"),
+        ("plot.ipynb", {"plot.ipynb": "[]"}, "is no valid notebook"),
+        ("plot.ipynb", {"plot.ipynb": '{"metadata": {"kernelspec": {"language": "R"}}}'}, "not Python"),
         ("--project", {}, "--project needs a command"),
         ("--with rich alpine", {}, "need a script"),
         ("--python 3.11 alpine", {}, "need a script"),
@@ -166,6 +174,30 @@ def test_chosen_python_beats_the_version_file_but_not_the_range(site, top, capsy
         assert cause in capsys.readouterr().err
     with pytest.raises(InvalidArgument, match="write a text"):
         Client(URL, "t").run("train.py", python=3.10)
+
+
+def test_executable_file_is_no_image_but_a_folder_may_be_named_like_one(site, top, capsys):
+    write_files(top, ["nginx/nginx.conf", "train"])
+    (top / "train").chmod(0o755)
+
+    assert site.submit("nginx").image == "nginx"
+    site.submit("train", "data", code=2)
+    assert "write ./train;" in "".join(capsys.readouterr())
+
+
+def test_notebook_runs_in_its_folder_and_its_copy_is_a_result(site, top):
+    write_files(top, {"eda/plot.ipynb": '{"metadata": {}}'})
+
+    workload = site.submit("--with", "rich", "--results", "out", "eda/plot.ipynb", "-p", "rate", "1")
+
+    assert workload.cmd[:3] == ("papermill", "eda/plot.ipynb", "eda/plot.out.ipynb")
+    assert workload.cmd[-4:] == ("--cwd=eda", "-p", "rate", "1")
+    assert workload.python.additions == ("rich", "papermill", "ipykernel")
+    from_command = site.ensemble
+    assert from_command.metadata["name"] == "plot.ipynb -p rate 1"
+    assert "/work/eda/plot.out.ipynb" in from_command.allocations["main"].results
+    Client(URL, "t").run("eda/plot.ipynb", "-p rate 1", with_packages="rich", results="out")
+    assert site.ensemble == from_command
 
 
 def test_project_is_the_nearest_folder_with_dependencies(site, top, monkeypatch):

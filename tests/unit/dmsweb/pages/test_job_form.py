@@ -133,6 +133,7 @@ def test_gitignore_that_takes_too_long_is_refused(bob: Any, monkeypatch: pytest.
 PACKAGES = '[project]\nname = "lab"\ndependencies = ["six"]\nrequires-python = ">=3.13"\n'
 WORKSPACE = '[project]\nname = "all"\n[tool.uv.workspace]\nmembers = ["lab"]\n'
 PROJECTS = [
+    ("eda/plot.ipynb -p rate 1", {"eda/plot.ipynb": '{"metadata": {}}', "requirements.txt": "six"}),
     ("train.py --lr 1", {"train.py": "", ".dockerignore": "a", "a": "", ".env": "A=1"}),
     ("train.py", {"train.py": "", "pyproject.toml": PACKAGES, "uv.lock": "", ".gitignore": "*"}),
     ("python train.py", {"train.py": "# /// script\n# dependencies = []\n# ///\n", "requirements.txt": ""}),
