@@ -4,6 +4,7 @@ import html
 import os
 import re
 import shutil
+import signal
 import ssl
 import subprocess
 import sys
@@ -142,6 +143,19 @@ def test_project_runs_on_the_lent_machine_and_its_checkpoint_comes_back(laptop):
     assert LENDER in laptop.run("dms machines")
     assert laptop.run(f"dms run --on {LENDER} --upload . --results out {IMAGE} sh train.sh") == "trained\n"
     assert (laptop.project / "out" / "checkpoint").read_text() == "cba\n"
+
+
+def test_ctrl_c_reaches_the_lent_machine_as_sigint(laptop):
+    script = "trap 'echo saved > interrupted; exit' INT; echo ready; while :; do sleep 0.1; done"
+    (laptop.project / "wait.sh").write_text(script)
+    line = (
+        f"env --default-signal=INT dms run --on {LENDER} --upload . --results interrupted {IMAGE} sh wait.sh"
+    )
+    with laptop.start(line) as process:
+        assert process.stdout.readline() == "ready\n"
+        process.send_signal(signal.SIGINT)
+        process.communicate(timeout=120)
+    assert (process.returncode, (laptop.project / "interrupted").read_text()) == (130, "saved\n")
 
 
 def test_ssh_and_sync_reach_a_workspace_on_the_lent_machine(laptop):
