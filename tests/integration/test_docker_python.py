@@ -3,11 +3,8 @@
 import shutil
 import subprocess
 import threading
-import uuid
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -17,111 +14,25 @@ from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.allocation.rules.start_faults import StartFault, is_waited_out
 from node.workers.stopping import Interrupted
 from tests.integration.docker_rig import Rig
+from tests.integration.python_machine import INDEX_URL, Machine, start_machine
 from tests.support.folders import write_files
-from tests.support.python_jobs import INDEX_SERVER, PYTHON, publish_wheel, write_wheel
+from tests.support.python_jobs import publish_wheel, write_wheel
 from tests.support.require import require
 from tests.support.services import wait_for
 from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.executors.docker.python import jobs
 from workers.executors.docker.rules.container import format_container_name
 from workers.executors.order import Mount
-from workers.storage.cache.folders import get_cache_folder
 
 pytestmark = pytest.mark.ci
 
-INDEX_URL = "http://index:8000"
 SHOW_ALPHA = "import alpha; print(alpha.VERSION)"
 UV_BUILD = '[build-system]\nrequires = ["uv_build"]\nbuild-backend = "uv_build"\n'
 
 
-@dataclass
-class Machine:
-    """A node, and an index with alpha 1.0, which needs beta, and gamma."""
-
-    rig: Rig
-    image: str
-    folder: Path
-    server: str = ""
-
-    @property
-    def index(self) -> Path:
-        return self.folder / "index"
-
-    @property
-    def cache(self) -> Path:
-        return get_cache_folder(self.rig.home, "did:key:ann", "")
-
-    def start_index(self) -> None:
-        mounts = (Mount(self.index, "/index"),)
-        params = {"image": self.image}
-        self.server = self.rig.start(
-            "python3", "-c", INDEX_SERVER, params=params, mounts=mounts, type="service", dns_name="index"
-        )
-        wait_for(lambda: "ready" in self.rig.text(self.server), what="the index")
-
-    def stop_index(self) -> None:
-        self.rig.docker.remove(self.server)
-
-    def count_downloads(self) -> int:
-        return (self.index / "requests").read_text().count(".whl")
-
-    def build_request(self, files, *command, python=None, environment=(), user="", **changes):
-        project = write_files(self.folder / uuid.uuid4().hex, files)
-        project.mkdir(exist_ok=True)
-        params = {
-            "image": self.image,
-            "working_directory": "/work",
-            "user": user,
-            "environment": [f"UV_DEFAULT_INDEX={INDEX_URL}", "UV_HTTP_RETRIES=0", *environment],
-            "python": {"dependencies": next(iter(files), "")} | (python or {}),
-        }
-        defaults = {"mounts": (Mount(project, "/work"),), "cache": self.cache, "ram_bytes": 512 << 20}
-        return self.rig.request(*command, params=params, **{"cpu_centicores": 200, **defaults, **changes})
-
-    def finish(self, request):
-        """Return the pins of a job and its output."""
-        started = self.rig.docker.start(request)
-        ended, output = self.rig.ended(request.execution_id), self.rig.text(request.execution_id)
-        assert ended.exit_code == 0, output
-        return started.pins, output.strip()
-
-    def run(self, files, code, **options):
-        """Run Python code in a project whose first file has its dependencies."""
-        return self.finish(self.build_request(files, "python", "-c", code, **options))
-
-    def fail(self, files, code="", **options) -> ExecutorError:
-        request = self.build_request(files, "python", "-c", code, **options)
-        with pytest.raises(ExecutorError) as caught:
-            self.rig.docker.start(request)
-        assert self.rig.docker.inspect(request.execution_id).state is ExecutionState.GONE
-        return caught.value
-
-    @contextmanager
-    def hold_install(self, request) -> Iterator:
-        """Start a job, and keep it in the middle of its install during the block. Yield the future of its start."""
-        (self.index / "hold").touch()
-        with ThreadPoolExecutor() as pool:
-            future = pool.submit(self.rig.docker.start, request)
-            try:
-                wait_for(lambda: list(self.cache.glob("environments/*/bin/python")), what="the install")
-                yield future
-            finally:
-                (self.index / "hold").unlink(missing_ok=True)
-
-
-@pytest.fixture(scope="module")
-def image(docker_client) -> str:
-    return PYTHON.build()
-
-
 @pytest.fixture
-def machine(rig: Rig, image: str, tmp_path: Path) -> Machine:
-    machine = Machine(rig, image, tmp_path)
-    publish_wheel(machine.index, "alpha", "1.0", requires=["beta"], command="alpha-tool")
-    publish_wheel(machine.index, "beta", "1.0")
-    publish_wheel(machine.index, "gamma", "1.0")
-    machine.start_index()
-    return machine
+def machine(rig: Rig, tmp_path: Path) -> Machine:
+    return start_machine(rig, tmp_path)
 
 
 def test_job_keeps_its_versions_while_a_new_job_gets_the_newest(machine: Machine) -> None:
@@ -273,8 +184,18 @@ def test_wheel_in_the_project_is_installed_again_when_it_changes(machine: Machin
         assert machine.finish(request)[1] == word
 
 
+@pytest.mark.parametrize(
+    "files",
+    [
+        {"requirements.txt": "-e git+file:///repository#egg=tools\n-r more.txt", "more.txt": "beta"},
+        {
+            "pyproject.toml": '[project]\nname = "lab"\nversion = "1"\ndependencies = ["tools @ git+file:///repository"]'
+        },
+    ],
+    ids=["requirements", "pyproject"],
+)
 @pytest.mark.any_engine
-def test_package_from_git_keeps_its_commit(machine: Machine) -> None:
+def test_package_from_git_keeps_its_commit(machine: Machine, files) -> None:
     repository = machine.folder / "repository"
 
     def commit_module(word: str) -> None:
@@ -285,7 +206,6 @@ def test_package_from_git_keeps_its_commit(machine: Machine) -> None:
             subprocess.run([*git, *words], cwd=repository, check=True, capture_output=True)
 
     def run_job(**changes):
-        files = {"requirements.txt": "-e git+file:///repository#egg=tools\n-r more.txt", "more.txt": "beta"}
         request = machine.build_request(files, "python", "-c", "import tools", **changes)
         return machine.finish(replace(request, mounts=(*request.mounts, Mount(repository, "/repository"))))
 
@@ -477,7 +397,7 @@ def test_jobs_that_start_together_install_once(machine: Machine) -> None:
 
     assert first_start.result().pins == second_start.result().pins
     assert machine.count_downloads() <= downloads + 1
-    assert "installing packages" in machine.rig.notes
+    assert "installing packages" in [note.partition(":")[0] for note in machine.rig.notes]
 
 
 def test_killed_install_is_repeated_in_a_new_container(machine: Machine, docker_client) -> None:

@@ -25,8 +25,9 @@ CMD ["python3"]
 # The official image has libstdc++, which comes into a stand-in with any program in C++.
 PYTHON_FOR_TORCH = replace(PYTHON, contents=(TORCH_PYTHON, *PYTHON.contents), tools=("apt-get",))
 # It serves the folder /index, logs each request there, and holds back wheels while the file `hold` exists.
+# As a proxy, it answers for any host itself.
 INDEX_SERVER = """
-import http.server, os, time
+import http.server, os, ssl, time
 
 class Handler(http.server.SimpleHTTPRequestHandler):
     def do_GET(self):
@@ -38,6 +39,14 @@ class Handler(http.server.SimpleHTTPRequestHandler):
         while os.path.exists("hold") and self.path.endswith(".whl") and open("requests").read().count(self.path) > 1:
             time.sleep(0.05)
         super().do_GET()
+
+    def do_CONNECT(self):
+        self.send_response(200)
+        self.end_headers()
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        tls.load_cert_chain("certificate.pem", "key.pem")
+        with tls.wrap_socket(self.connection, server_side=True) as connection:
+            Handler(connection, self.client_address, self.server)
 
     def end_headers(self):
         self.send_header("Cache-Control", "max-age=365000000, immutable" if self.path.endswith(".whl") else "no-cache")

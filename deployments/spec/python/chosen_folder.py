@@ -2,7 +2,7 @@
 
 import os
 import posixpath
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Sequence, Set
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -12,6 +12,7 @@ from capabilities.rules.text import decode_text_file
 from deployments.spec.python.dependencies import Project, find_project
 from deployments.spec.python.images import VERSION_FILE
 from deployments.spec.python.notebooks import NOTEBOOK_SUFFIX, expand_notebook_command, is_notebook
+from deployments.spec.python.passwords import list_files_to_send
 
 TOP: Final = Path("/work")
 
@@ -34,6 +35,10 @@ class ChosenFolder:
         return (
             decode_text_file(self.read_beginning(path.relative_to(TOP).as_posix()), errors="replace") or "\n"
         )
+
+    def expand_pattern(self, folder: Path, pattern: str) -> list[Path]:
+        """Return nothing: all of the folder travels, so the members of a workspace need not be found."""
+        return []
 
     def list_candidate_folders(self, start: Path) -> list[Path]:
         """Return `start` and the folders above it."""
@@ -65,11 +70,17 @@ class ProjectCommand:
         project = find_project(folder, origin if origin.is_relative_to(TOP) else TOP, script)
         return cls(expand_notebook_command(words), project, script)
 
-    def list_required_paths(self) -> set[str]:
-        """Return the paths that always travel. The site chooses the image later, so it needs each version file."""
+    def list_required_paths(self, included: Set[str]) -> set[str]:
+        """Return the paths that always travel. Raises Refusal for a password in one that is not `included`.
+
+        The site chooses the image later, so it needs each version file.
+        """
         project = self.project
         files = [folder / VERSION_FILE for folder in project.tree.list_candidate_folders(project.folder)]
-        files += [*project.list_required_files(), *filter(None, [self.script])]
+        files += [
+            *list_files_to_send(project, {TOP / path for path in included}),
+            *filter(None, [self.script]),
+        ]
         return {file.relative_to(TOP).as_posix() for file in files if TOP in file.parents}
 
 

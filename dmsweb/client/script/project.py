@@ -1,5 +1,6 @@
 """The disk of this computer, as `find_project` reads it."""
 
+import glob
 import stat
 from itertools import takewhile
 from pathlib import Path
@@ -21,6 +22,10 @@ class LocalTree:
             return ""
         except OSError as error:
             raise Refusal("unreadable_file", f"{folder / name}: {error.strerror}") from None
+
+    def expand_pattern(self, folder: Path, pattern: str) -> list[Path]:
+        """Return the paths that match a pattern with wildcards."""
+        return [folder / path for path in glob.glob(pattern, root_dir=folder, recursive=True)]  # noqa: PTH207
 
     def list_candidate_folders(self, start: Path) -> list[Path]:
         """Return `start` and the folders above it that can be its project, up to the top of its Git repository."""

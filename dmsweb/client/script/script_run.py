@@ -21,9 +21,11 @@ from deployments.spec.python.notebooks import (
     is_notebook,
     list_runner_packages,
 )
+from deployments.spec.python.passwords import list_files_to_send
 from dmsweb.client.errors import InvalidArgument
 from dmsweb.client.files.results.mapping import ResultMapping
 from dmsweb.client.files.selection.git import read_commit
+from dmsweb.client.files.selection.named_paths import require_included_paths
 from dmsweb.client.files.selection.upload import SelectedUpload, UploadOptions
 from dmsweb.client.script.argument_paths import NamedPath, PathTranslator, iter_named_paths
 from dmsweb.client.script.command import (
@@ -87,7 +89,9 @@ class ScriptRun:
         if upload and not origin.is_relative_to(upload):
             raise InvalidArgument(f"--upload {upload} does not contain {command.file or origin}")
         script = None if command.file_index is None else command.file
-        project = find_project(LocalTree(), origin, script, within=upload, has_packages=bool(options.image))
+        project = find_project(
+            LocalTree(), origin, script, within=upload, has_packages=bool(options.image or options.additions)
+        )
         if project.is_personal and command.file_index is None and not upload:
             raise InvalidArgument(f"{origin} is no project; change into the project's folder")
         if (options.extras or options.groups) and not (
@@ -164,9 +168,10 @@ class ScriptRun:
 
     def complete_upload_options(self, options: UploadOptions) -> UploadOptions:
         """Return the options with the files that always travel."""
-        files = self.project.list_required_files()
+        included = {self.folder / path for path in require_included_paths(self.folder, options.include)}
+        files = [] if self._is_script_alone else list_files_to_send(self.project, included)
         if self.command.file:
-            files = [self.command.file] if self._is_script_alone else [self.command.file, *files]
+            files = [self.command.file, *files]
         required = [
             file.relative_to(self.folder).as_posix() for file in files if file.is_relative_to(self.folder)
         ]

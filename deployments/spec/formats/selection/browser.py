@@ -20,7 +20,11 @@ from pydantic import BaseModel, ValidationError
 from capabilities.rules.refusal import Refusal
 from deployments.operations.array.rules.grid import ParameterGrid
 from deployments.spec.formats.selection.arguments import iter_argument_paths
-from deployments.spec.formats.selection.credentials import CONTENT_READ_BYTES, CREDENTIAL_CONTENT
+from deployments.spec.formats.selection.credentials import (
+    CONTENT_READ_BYTES,
+    CREDENTIAL_CONTENT,
+    needs_content_check,
+)
 from deployments.spec.formats.selection.gitignore import GitIgnoreFile, GitPatterns, GitScope
 from deployments.spec.formats.selection.model import FolderEntry, Purpose, Reason, SelectionRequest
 from deployments.spec.formats.selection.select import select_files
@@ -29,7 +33,7 @@ from deployments.spec.python.dependencies import PERSONAL_FOLDERS, READ_MAX_BYTE
 
 QUERY_MAX_BYTES: Final = 32 << 20
 # Only their existence decides what travels.
-UNREAD_FILES: Final = ("uv.lock", "pylock.toml", *UNSUPPORTED_FILES)
+UNREAD_FILES: Final = ("uv.lock", "pylock.toml", "poetry.lock", "uv.toml", *UNSUPPORTED_FILES)
 
 
 class Query(BaseModel):
@@ -108,9 +112,15 @@ class _DescribedFolder:
             hint = "put the script into a folder of its own, and choose that"
             raise Refusal("personal_folder", f"{self._query.name} is no project", hint=hint)
         folder = ChosenFolder(self._is_file, self._read_project_file)
-        with suppress(Refusal):  # the form says that, once it has the files
-            return ProjectCommand.find(folder, words, self._query.workdir).list_required_paths()
-        return set()
+        try:
+            command = ProjectCommand.find(folder, words, self._query.workdir)
+        except Refusal:  # the form says that, once it has the files
+            return set()
+        return {
+            path
+            for path in command.list_required_paths(self._query.included)
+            if not (needs_content_check(path) and self._is_file(path) and self.has_credential_content(path))
+        }
 
     def find_argument_paths(self, words: Sequence[str]) -> set[str]:
         """Return the paths that the command names. One that does not exist has no effect."""

@@ -14,7 +14,7 @@ _CREDENTIAL_NAME: Final = re.compile(
 _CREDENTIAL_ENDINGS: Final = ("huggingface/token", "huggingface/stored_tokens")
 # These files are often harmless, so their content decides.
 _SUSPECT_NAME: Final = re.compile(
-    r"\.gitmodules|\.npmrc|pip\.conf|login\.json|.*\.(pem|key|tar\.gz|tgz|backup)", re.IGNORECASE
+    r"\.gitmodules|\.npmrc|pip\.conf|uv\.toml|login\.json|.*\.(pem|key|tar\.gz|tgz|backup)", re.IGNORECASE
 )
 _SUSPECT_CONFIG: Final = re.compile(r"(^|/)(\.git/(modules/.+/)?config|\.docker/config\.json)$")
 # The browser gets this expression, too, so it uses only what JavaScript knows.

@@ -143,6 +143,18 @@ def test_project_that_uv_cannot_install_is_told_to_use_an_image(site, top, capsy
     site.submit("train.py", code=125)
     assert "run --image IMAGE" in capsys.readouterr().err
     assert site.submit("--image", "lab:1", "train.py").image == "lab:1"
+    assert site.submit("--with", "rich", "train.py").python.additions == ("rich",)
+
+
+def test_uv_toml_with_a_password_stays_at_home_unless_it_is_included(site, top, capsys):
+    write_files(
+        top, {"requirements.txt": "", "uv.toml": 'publish-url = "https://ada:made-up@packages.example"'}
+    )
+
+    site.submit("train.py")
+    assert "uv.toml" not in site.files and "uv.toml" in capsys.readouterr().err
+    site.submit("--include", "uv.toml", "train.py")
+    assert "uv.toml" in site.files
 
 
 @pytest.mark.parametrize("words", ["train.py", "--upload . python train.py"])

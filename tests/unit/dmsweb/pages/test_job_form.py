@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.version.selectors import find_job_spec
 from deployments.models import Allocation, Deployment
@@ -162,7 +163,8 @@ def store_folder(people: Any, folder: Path, files: dict[str, str]) -> str:
 def select_as_browser(files: dict[str, str], command: str) -> tuple[set[str], set[str]]:
     """Return the files that travel, and those whose content the site has asked for."""
     query = Query(is_upload=True, is_project=True, command=command)
-    while (answer := answer_query(query)).to_list or answer.to_read:
+    while (answer := answer_query(query)).to_list or answer.to_read or answer.to_check:
+        query.has_credentials |= {path: "ada:" in files[path] for path in answer.to_check}
         for folder in answer.to_list:
             inside = (path.removeprefix(folder).partition("/") for path in files if path.startswith(folder))
             query.listings[folder] = list({name + slash for name, slash, _ in inside})
@@ -204,6 +206,7 @@ def test_script_of_the_form_is_the_job_of_run(bob, people, tmp_path, monkeypatch
         ({"other.py": ""}, "command", "the folder has no train.py"),
         ({"train.py": "", "Pipfile": ""}, "folder", "which uv cannot install"),
         ({"train.py": "", "pyproject.toml": "["}, "folder", "no valid TOML"),
+        ({"train.py": "", "requirements.txt": "../lib"}, "folder", "takes packages from ../lib"),
         ({}, "folder", "choose your folder"),
     ],
 )
@@ -212,6 +215,15 @@ def test_project_that_cannot_run_is_refused_in_the_form(bob, people, tmp_path, f
     response = bob.post(NEW, make_form_data("job", image="") | {"field-folder": digest})
     assert response.context["wrong"] == field and detail in response.text.lower().replace("toml", "TOML")
     assert not Deployment.objects.exists()
+
+
+def test_passwords_in_dependency_files_are_not_uploaded() -> None:
+    address = "https://ada:made-up@packages.example"
+    files = {"train.py": "", "requirements.txt": "six", "uv.toml": f'index-url = "{address}"'}
+
+    assert select_as_browser(files, "train.py") == ({"train.py", "requirements.txt"},) * 2
+    with pytest.raises(Refusal, match="has a password"):
+        select_as_browser(files | {"requirements.txt": f"-i {address}"}, "train.py")
 
 
 def test_home_folder_is_no_project(bob: Any) -> None:

@@ -24,10 +24,10 @@ from typing import TYPE_CHECKING, Final
 
 from capabilities.rules.atomic_files import write_atomically
 from deployments.spec.formats.entries import FOLDER, NS, ROOT, BundleEntry
+from deployments.spec.python.local_sources import BUILD_FILES
 from node.workers.stopping import raise_if_stopping
 from workers.executors.base import LABEL, ExecutorError
 from workers.executors.docker.folders import measure_folder_as_root, remove_paths_as_root
-from workers.executors.docker.python.installer.protocol import BUILD_FILES
 from workers.executors.docker.rules.documents import NewContainer, NewMount
 from workers.executors.order import ContainerView, ProjectUpload
 from workers.executors.process.shim import read_boot_id
@@ -311,6 +311,7 @@ class LentProject:
             for entry in self.entries
         }
         outdated = {path for path, version in versions.items() if not self.present.has_version(path, version)}
+        # uv takes a folder's build from its cache while these keep their ctime, whatever has happened to the sources.
         outdated |= {path for path in versions if path.rpartition("/")[2] in BUILD_FILES}
         outdated |= {TOP, *filter(None, map(posixpath.dirname, outdated))}  # the copy changes their times
         entries = [entry for path, entry in zip(versions, self.entries, strict=True) if path in outdated]

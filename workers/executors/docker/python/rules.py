@@ -1,11 +1,13 @@
 """Puts the installer before a job's command, and puts its reports and failures into words."""
 
 import json
+import re
 from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Final
 
 from capabilities.rules.variables import drop_variables, parse_variables
+from deployments.spec.python.passwords import INDEX_LOGIN_HINT
 from node.machine.rules.gpus import AMD, INTEL, NVIDIA, normalize_gpu_vendor
 from node.machine.rules.quantities import format_byte_size
 from workers.executors.base import Cause, Execution, ExecutorError
@@ -34,6 +36,7 @@ STEPS: Final = {
 }
 # The end of uv's message has the cause, and its beginning names the package.
 MESSAGE_HEAD, MESSAGE_TAIL = 600, 1_800
+_LOGIN_FAILED: Final = re.compile(r"401\s+Unauthorized|Missing credentials")
 
 
 def get_report_name(request: ExecutionRequest) -> str:
@@ -112,6 +115,8 @@ def build_install_error(execution: Execution, output: str) -> ExecutorError:
     message = output.strip().removeprefix("error: ")
     if len(message) > MESSAGE_HEAD + MESSAGE_TAIL:
         message = f"{message[:MESSAGE_HEAD]}\n...\n{message[-MESSAGE_TAIL:]}"
+    if _LOGIN_FAILED.search(output):
+        message += f"\nhint: passwords stay at home; {INDEX_LOGIN_HINT}"
     return ExecutorError(
         Cause.INSTALL_FAILED, message, transient=execution.exit_code == Failure.INDEX_UNREACHABLE
     )

@@ -14,6 +14,8 @@ from workers.executors.docker.python.installer.protocol import CUDA, HIP, XPU, O
 
 # The packages that belong to one build of PyTorch, and change with it.
 BUILD_LIBRARY: Final = re.compile(r"nvidia-.*|cuda-.*|.*triton.*")
+# With this variable or setting, the person has chosen the build. Only `uv pip` obeys it.
+TORCH_BACKEND: Final = re.compile(r"UV_TORCH_BACKEND|torch-backend")
 # uv takes the newest build that a driver supports. So a driver's version also stands for the newest CUDA of a card.
 FIRST_DRIVERS: Final = {(13, 0): "580.65.06", (12, 8): "570.26", (12, 6): "560.28.03", (11, 8): "520.61.05"}
 NEWEST_ROCM: Final = "rocm7.2"

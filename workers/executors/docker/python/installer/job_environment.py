@@ -16,10 +16,15 @@ from workers.executors.docker.python.installer.protocol import (
     JOB_FOLDER,
     UV,
 )
-from workers.executors.docker.python.installer.shared_environment import get_site_packages
+from workers.executors.docker.python.installer.shared_environment import (
+    EDITABLES,
+    VERSIONS,
+    get_site_packages,
+)
 from workers.executors.docker.python.installer.uv import Uv
 
 PYTHON: Final = JOB_ENVIRONMENT / "bin" / "python"
+VENV_FILES: Final = ("bin", "lib64", "pyvenv.cfg", ".gitignore", ".lock", "CACHEDIR.TAG")
 PIP_LAUNCHER: Final = f'#!/bin/sh\nexec {PYTHON} -m pip "$@"\n'.encode()
 
 
@@ -37,6 +42,25 @@ def create_job_environment(uv: Uv, shared: Path, project: Path) -> None:
             _adopt_program(program, shared)
     for name in ("pip", "pip3"):  # the image's own would install beside the environment
         _write_program(name, PIP_LAUNCHER)
+    _link_data_files(shared)
+
+
+def _link_data_files(shared: Path) -> None:
+    """Give the environment what packages install below its top, such as share/ and etc/.
+
+    Each file gets a link of its own, so that what the job adds stays in the job.
+    """
+
+    def list_skipped(folder: str, names: list[str]) -> list[str]:
+        return [name for name in names if Path(folder, name) in skipped]
+
+    skipped = {
+        get_site_packages(shared),
+        *(shared / name for name in (*VENV_FILES, BYTECODE, EDITABLES, VERSIONS)),
+    }
+    shutil.copytree(
+        shared, JOB_ENVIRONMENT, ignore=list_skipped, copy_function=os.symlink, dirs_exist_ok=True
+    )
 
 
 def install_interrupt_hook(site_packages: Path) -> None:

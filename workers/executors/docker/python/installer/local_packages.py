@@ -10,53 +10,106 @@ import os
 import re
 import shutil
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
-from urllib.parse import unquote
 
-from workers.executors.docker.python.installer.protocol import (
-    BUILD_FILES,
-    JOB_ENVIRONMENT,
-    Failure,
-    InstallError,
-)
+from deployments.spec.python.local_sources import PYPROJECT, UV_SETTINGS
+from workers.executors.docker.python.installer.cache_files import compute_cache_key
+from workers.executors.docker.python.installer.project import Project
+from workers.executors.docker.python.installer.protocol import JOB_ENVIRONMENT, Failure, InstallError
+from workers.executors.docker.python.installer.resolution import Resolution
 from workers.executors.docker.python.installer.shared_environment import (
-    compute_cache_key,
+    EDITABLES,
     get_site_packages,
     sync_file_system,
 )
 from workers.executors.docker.python.installer.uv import VERSION_VARIABLES, Uv, write_requirements
+from workers.executors.docker.python.installer.uv_lock import UvLock
+from workers.executors.docker.python.installer.uv_project import UvProject
 
-EDITABLES: Final = "editables"
 # The clock of files lags behind `time.time` by up to one tick of the kernel.
 CLOCK_TICK_S: Final = 0.01
-_FOLDER: Final = r"(?:-e )?(?:[\w.-]+(?:\[.*?\])? @ )?(?:file://)?(.*?)(?:\[.*\])?(?: ; .*)?"
 # The only files of an installation that neither copies nor compiles the project's files.
 _POINTER: Final = r"[^/]*\.(pth|dist-info)|_+editable.*|_virtualenv\.py|__pycache__"
 # This would stand at the top of each log, so the frames of the build backend are left out.
 _TRACEBACK: Final = r"(?m)^( *)Traceback \(most recent call last\):\n(\1 .*\n)*"
 
 
-def install_local_packages(uv: Uv, requirements: Sequence[str], shared: Path) -> None:
-    """Install packages into the job's environment, which lies over the `shared` one."""
-    build_files = [file.read_text(errors="replace") for file in _list_build_files(uv.project, requirements)]
-    kept = shared / EDITABLES / compute_cache_key(str(uv.project), requirements, build_files)
-    if kept.exists():
-        shutil.copytree(kept, JOB_ENVIRONMENT, dirs_exist_ok=True)
-        return
-    before, began_at = set(_iter_files(JOB_ENVIRONMENT)), time.time() - CLOCK_TICK_S
-    _build_and_install(uv, requirements)
-    is_editable = all(text.startswith("-e ") for text in requirements)
-    if is_editable and _has_only_pointers() and not _has_new_files(uv.project, began_at):
-        _keep_files(set(_iter_files(JOB_ENVIRONMENT)) - before, kept)
+class LocalPackages:
+    """Installs them into the job's environment, which lies over the `shared` one."""
+
+    def __init__(self, project: Project, uv: Uv, uv_project: UvProject, shared: Path) -> None:
+        self._project = project
+        self._uv = uv
+        self._uv_project = uv_project
+        self._shared = shared
+
+    def install(self, resolution: Resolution) -> str:
+        """Return uv's message if the project itself is no valid package, and no lock of its own insists on it.
+
+        Its modules are found anyway.
+        """
+        project, lock, message = self._project, resolution.uv_lock, ""
+        names = lock.list_names(is_local=True)
+        if not lock.text:
+            self._install_requirements(resolution.list_local())
+            return (
+                _catch_refusal(partial(self._install_requirements, ["-e ."]))
+                if project.is_installable
+                else ""
+            )
+        if not project.is_installable:
+            self._install_locked(lock, names)
+        elif message := _catch_refusal(partial(self._install_locked, lock, names)):
+            self._install_locked(lock, [name for name in names if name != project.name])
+        self._install_requirements(resolution.list_local())
+        return message
+
+    def _install_locked(self, lock: UvLock, names: Sequence[str]) -> None:
+        def sync(variables: Mapping[str, str]) -> None:
+            others = sorted({package.name for package in lock.packages}.difference(names))
+            self._uv_project.sync(lock, JOB_ENVIRONMENT, without=others, variables=variables)
+
+        self._install_or_reuse(names, sync)
+
+    def _install_requirements(self, requirements: Sequence[str]) -> None:
+        def install(variables: Mapping[str, str]) -> None:
+            file = write_requirements("local", requirements)
+            self._uv.install(JOB_ENVIRONMENT, "--requirements", file, variables=variables)
+
+        self._install_or_reuse(requirements, install)
+
+    def _install_or_reuse(
+        self, packages: Sequence[str], install: Callable[[Mapping[str, str]], None]
+    ) -> None:
+        if not packages:
+            return
+        project = self._project
+        folders = [project.folder, *project.local_folders]
+        key = compute_cache_key(list(map(str, folders)), packages, project.read_build_files(folders))
+        kept = self._shared / EDITABLES / key
+        if kept.exists():
+            shutil.copytree(kept, JOB_ENVIRONMENT, dirs_exist_ok=True)
+            return
+        before, began_at = set(_iter_files(JOB_ENVIRONMENT)), time.time() - CLOCK_TICK_S
+        # The cache is another file system. Its build backend comes first, and needs no index.
+        variables = {**VERSION_VARIABLES, "UV_LINK_MODE": "copy", **os.environ}
+        try:
+            install({**variables, "UV_OFFLINE": "1"})
+        except InstallError:
+            install(variables)
+        outermost = [folder for folder in set(folders) if set(folders).isdisjoint(folder.parents)]
+        if _has_only_pointers() and not any(_has_new_files(folder, began_at) for folder in outermost):
+            _keep_files(set(_iter_files(JOB_ENVIRONMENT)) - before, kept)
 
 
-def try_install_project(uv: Uv, shared: Path) -> str:
-    """Install the project itself, and return uv's message if it is no valid package. Its modules are found anyway."""
+def _catch_refusal(install: Callable[[], None]) -> str:
+    """Return uv's message if the project is at fault for a failed installation; else an empty text."""
     try:
-        install_local_packages(uv, ["-e ."], shared)
+        install()
     except InstallError as error:
         if error.failure is not Failure.REFUSED:
             raise
@@ -64,33 +117,19 @@ def try_install_project(uv: Uv, shared: Path) -> str:
     return ""
 
 
-def _list_build_files(project: Path, requirements: Sequence[str]) -> list[Path]:
-    """Return the files that say how these local requirements are built."""
-    folders = (project / unquote(re.sub(f"^{_FOLDER}$", r"\1", text)) for text in requirements)
-    return [folder / name for folder in folders for name in BUILD_FILES if (folder / name).is_file()]
-
-
-def _build_and_install(uv: Uv, requirements: Sequence[str]) -> None:
-    """The cached build backend comes first, and needs no index."""
-    arguments = ("--requirements", write_requirements("local", requirements))
-    # The cache is another file system.
-    variables = {**VERSION_VARIABLES, "UV_LINK_MODE": "copy", **os.environ}
-    try:
-        uv.install(JOB_ENVIRONMENT, "--offline", *arguments, variables=variables)
-    except InstallError:
-        uv.install(JOB_ENVIRONMENT, *arguments, variables=variables)
-
-
 def _has_only_pointers() -> bool:
-    return all(re.fullmatch(_POINTER, path.name) for path in get_site_packages(JOB_ENVIRONMENT).iterdir())
+    packages = get_site_packages(JOB_ENVIRONMENT)
+    are_editable = ('"editable":true' in origin.read_text() for origin in packages.glob("*/direct_url.json"))
+    return all(are_editable) and all(re.fullmatch(_POINTER, path.name) for path in packages.iterdir())
 
 
-def _has_new_files(project: Path, since: float) -> bool:
+def _has_new_files(folder: Path, since: float) -> bool:
     """Say whether the build has written something that the job needs, such as an extension or a version file."""
     return any(
         file.lstat().st_ctime >= since
-        for file in _iter_files(project)
+        for file in _iter_files(folder)
         if not file.parent.name.endswith((".egg-info", "__pycache__"))
+        and not file.name.endswith((".lock", PYPROJECT, UV_SETTINGS))  # the installer's temporary changes
     )
 
 
@@ -102,6 +141,7 @@ def _keep_files(files: set[Path], kept: Path) -> None:
     """Copy files of the job's environment into a folder that appears whole, or not at all."""
     staged = kept.with_suffix(f".{os.urandom(8).hex()}")
     with suppress(OSError):  # the disk is full, or another job was faster
+        staged.mkdir(parents=True)
         for file in files:
             copy = staged / file.relative_to(JOB_ENVIRONMENT)
             copy.parent.mkdir(parents=True, exist_ok=True)

@@ -11,20 +11,21 @@ from __future__ import annotations
 import errno
 import json
 import os
-import re
 import shutil
 import signal
 import sys
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import closing
 from dataclasses import asdict, astuple
 from pathlib import Path
 from typing import Final, NoReturn
 
 from deployments.spec.python.local_path import LOCAL_PATH_VARIABLE, link_local_paths
 from deployments.spec.python.pins import Pins
-from workers.executors.docker.python.installer import job_environment, local_packages
+from workers.executors.docker.python.installer import job_environment
+from workers.executors.docker.python.installer.cache_files import compute_cache_key, load_record, save_record
 from workers.executors.docker.python.installer.gpu_builds import describe_unused_gpu
+from workers.executors.docker.python.installer.local_packages import LocalPackages
 from workers.executors.docker.python.installer.project import Project
 from workers.executors.docker.python.installer.protocol import (
     JOB_FOLDER,
@@ -39,14 +40,13 @@ from workers.executors.docker.python.installer.resolution import Requirement, Re
 from workers.executors.docker.python.installer.resolver import Resolver
 from workers.executors.docker.python.installer.shared_environment import (
     SharedEnvironment,
-    compute_cache_key,
     get_site_packages,
 )
 from workers.executors.docker.python.installer.uv import Uv
+from workers.executors.docker.python.installer.uv_lock import UvLock
+from workers.executors.docker.python.installer.uv_project import UvProject
 
 RESOLUTIONS: Final = "resolutions"
-# The cache holds no credentials.
-PASSWORD_IN_URL: Final = re.compile(r"://[^/\s]*@")
 
 
 def main(command: list[str]) -> NoReturn:
@@ -78,56 +78,53 @@ def prepare_environment(order: Order, command: Sequence[str]) -> None:
     """Carry out the order, and report that the command starts."""
     JOB_FOLDER.mkdir(parents=True, exist_ok=True)
     reporter, project, cache = Reporter(order), Project(order), Path(order.cache)
-    uv = Uv(project.folder, project.list_index_options())
-    kept = order.pins if order.pins and order.pins.inputs == project.digest else None
-    resolution = (kept and load_resolution(order, kept)) or Resolver(order, project, uv, kept).resolve()
+    with closing(Uv(project.folder, project.list_index_options())) as uv:
+        uv_project = UvProject(project, uv, cache)
+        kept = order.pins if order.pins and order.pins.inputs == project.digest else None
+        resolution = (kept and load_resolution(order, project, kept)) or Resolver(
+            order, project, uv, uv_project, kept
+        ).resolve()
+        if project.is_for_uv and uv_project.is_outdated(resolution.uv_lock):
+            print_warning(
+                f"{uv_project.file.name} is out of date, so the job has updated its own copy; run uv lock"
+            )
 
-    shared = SharedEnvironment(cache, project, resolution)
-    versions = shared.ensure_installed(uv, reporter)
+        shared = SharedEnvironment(cache, project, uv_project, resolution)
+        versions = shared.ensure_installed(uv, reporter)
 
-    reporter.begin_step(Step.BUILDING)
-    job_environment.create_job_environment(uv, shared.folder, project.folder)
-    if local_requirements := resolution.list_local():
-        local_packages.install_local_packages(uv, local_requirements, shared.folder)
-    if project.is_installable and (message := local_packages.try_install_project(uv, shared.folder)):
-        print_warning(f"the project's modules can be imported, but it cannot be installed:\n{message}")
+        reporter.begin_step(Step.BUILDING)
+        job_environment.create_job_environment(uv, shared.folder, project.folder)
+        if message := LocalPackages(project, uv, uv_project, shared.folder).install(resolution):
+            print_warning(f"the project's modules can be imported, but it cannot be installed:\n{message}")
     bytecode = job_environment.create_bytecode_folder(cache, shared.folder)
     os.environ.setdefault("PYTHONPYCACHEPREFIX", str(bytecode))
     os.environ.update({**job_environment.choose_progress_variables(versions), **os.environ})
     if not shutil.which(command[0]):
         raise InstallError(f"{command[0]} is no executable file of the project, its packages or the image")
 
-    pins = Pins(project.digest, "{}.{}.{}".format(*sys.version_info), versions, resolution.map_commits())
-    save_resolution(order, pins, resolution)
+    commits = {name: commit for name, commit in resolution.map_commits().items() if name in versions}
+    pins = Pins(project.digest, "{}.{}.{}".format(*sys.version_info), versions, commits)
+    save_record(get_resolution_path(order, project, pins), astuple(resolution))
     if gpu_warning := describe_unused_gpu(order, versions, get_site_packages(shared.folder)):
         print_warning(gpu_warning)
     reporter.finish(pins, [gpu_warning] if gpu_warning else [])
 
 
-def get_resolution_path(order: Order, pins: Pins) -> Path:
-    """Return the file with the resolution that has given these pins, for the same kind of card."""
+def get_resolution_path(order: Order, project: Project, pins: Pins) -> Path:
+    """Return the file with the resolution that has given these pins, for the same settings and kind of card."""
     cards = (order.gpu_platform, order.oldest_cuda, order.newest_cuda)
-    return Path(order.cache, RESOLUTIONS, compute_cache_key(asdict(pins), order.project, cards))
+    return Path(
+        order.cache, RESOLUTIONS, compute_cache_key(asdict(pins), order.project, cards, project.settings)
+    )
 
 
-def load_resolution(order: Order, pins: Pins) -> Resolution | None:
-    """Return the resolution of an earlier attempt on this machine; None if the cache has lost it."""
-    with suppress(FileNotFoundError, ValueError):  # a power cut may have left the file empty
-        lists = json.loads(get_resolution_path(order, pins).read_text())
-        return Resolution(*([Requirement(*fields) for fields in requirements] for requirements in lists))
-    return None
-
-
-def save_resolution(order: Order, pins: Pins, resolution: Resolution) -> None:
-    """Keep a resolution, so that a later attempt on this machine needs no index."""
-    text = json.dumps(astuple(resolution))
-    if PASSWORD_IN_URL.search(text):
-        return
-    path = get_resolution_path(order, pins)
-    path.parent.mkdir(exist_ok=True)
-    staged = path.with_suffix(f".{order.report_name}")
-    staged.write_text(text)
-    staged.replace(path)
+def load_resolution(order: Order, project: Project, pins: Pins) -> Resolution | None:
+    """Return the resolution of an earlier attempt on this machine, which then needs no index; None if it is lost."""
+    if not (record := load_record(get_resolution_path(order, project, pins))):
+        return None
+    *lists, lock, replaced = record
+    resolved, locked = ([Requirement(*fields) for fields in requirements] for requirements in lists)
+    return Resolution(resolved, locked, UvLock(*lock), replaced)
 
 
 def print_warning(message: str) -> None:

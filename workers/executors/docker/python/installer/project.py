@@ -7,24 +7,53 @@ import json
 import os
 import re
 import shlex
+from collections.abc import Iterable
+from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 from typing import Any, Final
 
 from capabilities.rules.text import decode_text_file
+from deployments.spec.python.local_sources import (
+    BUILD_FILES,
+    PYPROJECT,
+    UV_SETTINGS,
+    SourceFinder,
+    iter_requirement_paths,
+)
 from deployments.spec.python.poetry import list_poetry_requirements, normalize_name
 from deployments.spec.python.requirements import INCLUDE, read_requirement_files
 from deployments.spec.python.script_block import find_script_block
+from workers.executors.docker.python.installer.cache_files import PASSWORD_IN_URL
 from workers.executors.docker.python.installer.protocol import JOB_FOLDER, InstallError, Order
 from workers.executors.docker.python.installer.toml import format_toml_table, parse_toml
 from workers.executors.docker.python.installer.uv import write_requirements
 
-PYPROJECT, UV_LOCK, POETRY_LOCK, SETUP = "pyproject.toml", "uv.lock", "poetry.lock", "setup.py"
+UV_LOCK, POETRY_LOCK, SETUP = "uv.lock", "poetry.lock", "setup.py"
 _RELATIVE_PATH: Final = re.compile(r"""\bpath *= *["'](?!/)""")
 _EDITABLE_REPOSITORY: Final = re.compile(r"^\s*(-e|--editable)[ =]*(?=git\+)", re.MULTILINE)
 _INDEX_OPTION: Final = re.compile(
-    r"^\s*(?:-i|-f|--index-url|--extra-index-url|--find-links|--no-index|--trusted-host)\b.*", re.MULTILINE
+    r"^\s*(?:-i|-f|--(?:(?:extra-)?index-url|find-links|no-index|trusted-host|no-binary|only-binary))\b.*",
+    re.MULTILINE,
 )
+_SETTING_VARIABLE: Final = re.compile(r"(UV_|PIP_.*INDEX_URL)(?!.*(PASSWORD|USERNAME|TOKEN))")
+
+
+class ContainerFiles:
+    """Implements `FileReader`."""
+
+    def read_text(self, folder: Path, name: str) -> str:
+        """Return the content of a file; empty if it does not exist."""
+        path = folder / name
+        return decode_text_file(path.read_bytes(), errors="replace") if path.is_file() else ""
+
+    def expand_pattern(self, folder: Path, pattern: str) -> list[Path]:
+        """Return the paths that match a pattern with wildcards."""
+        return list(Path("/").glob(pattern[1:]) if pattern.startswith("/") else folder.glob(pattern))
+
+
+FILES: Final = ContainerFiles()
+SOURCE_FINDER: Final = SourceFinder(FILES, parse_toml)
 
 
 class Project:
@@ -38,9 +67,23 @@ class Project:
             raise InstallError(f"{self.folder / self.file} does not exist; upload the project's folder")
 
     @property
-    def has_lock_file(self) -> bool:
-        """Whether the file is a lock that uv installs as it is."""
-        return self.file == UV_LOCK or self.file.startswith("pylock.")
+    def is_script(self) -> bool:
+        """Whether the file is a script with a block."""
+        return self.file.endswith(".py") and self.file != SETUP
+
+    @property
+    def is_for_uv(self) -> bool:
+        """Whether `uv run` reads the file."""
+        return (
+            self.is_script
+            or self.file == UV_LOCK
+            or (self.file == PYPROJECT and not self._get_tool("poetry"))
+        )
+
+    @property
+    def has_pylock(self) -> bool:
+        """Whether the file is a lock in the standard format."""
+        return self.file.startswith("pylock.")
 
     @property
     def has_requirements(self) -> bool:
@@ -56,6 +99,11 @@ class Project:
             return False
         return bool(self._get_tool("uv").get("package", "build-system" in self._pyproject))
 
+    @property
+    def name(self) -> str:
+        """The name of the project's own package."""
+        return normalize_name(self._pyproject.get("project", {}).get("name", ""))
+
     def _has_poetry_package(self, poetry: dict[str, Any]) -> bool:
         """Many projects use Poetry only for their dependencies, and do not say so."""
         name = poetry.get("name") or self._pyproject.get("project", {}).get("name", "")
@@ -68,23 +116,55 @@ class Project:
         """A digest of all that asks for packages. The rest of a script does not count."""
         order = self._order
         inputs = [order.package, order.extras, order.groups, order.additions, *self._read_inputs()]
+        inputs += self.read_build_files(self.local_folders)
         return hashlib.sha256(json.dumps(inputs).encode()).hexdigest()
+
+    @cached_property
+    def workspace(self) -> Path:
+        """The folder of the project's uv workspace, or else its own."""
+        if self.file != PYPROJECT:
+            return self.folder
+        return SOURCE_FINDER.find_workspace(self.folder, self.folder.parents) or self.folder
+
+    @cached_property
+    def local_folders(self) -> list[Path]:
+        """The folders of its path dependencies, and those of the rest of its workspace."""
+        paths = {source.path for source in SOURCE_FINDER.list_sources(self.folder, self.file, self.workspace)}
+        paths.update(self.folder / path for path in iter_requirement_paths(self._order.additions))
+        paths.update({self.workspace} - {self.folder})
+        return sorted(filter(Path.is_dir, paths))
+
+    def read_build_files(self, folders: Iterable[Path]) -> list[str]:
+        """Return the texts that say what the packages in these folders need, and how they are built."""
+        return [text for folder in folders for name in BUILD_FILES if (text := FILES.read_text(folder, name))]
+
+    @cached_property
+    def settings(self) -> list[str]:
+        """All that may tell uv where to find packages, and how to build them. It has no passwords."""
+        texts = [f"{name}={os.environ[name]}" for name in sorted(filter(_SETTING_VARIABLE.match, os.environ))]
+        texts += [self._script_block or "", *self.list_index_options()]
+        start = (self.folder / self.file).parent if self.is_script else self.folder
+        for folder in (start, *start.parents, *self.local_folders):
+            texts.append(FILES.read_text(folder, UV_SETTINGS))
+            if "uv" in (pyproject := FILES.read_text(folder, PYPROJECT)):
+                with suppress(InstallError):  # uv says so if that matters
+                    texts.append(repr(parse_toml(pyproject, PYPROJECT).get("tool", {}).get("uv")))
+        return [PASSWORD_IN_URL.sub("", text) for text in texts if text]
 
     def _read_inputs(self) -> list[str]:
         if self.has_requirements:
             return self._requirement_texts
         if self._script_block is not None:
-            return [self._script_block]
+            return [self._script_block, *filter(None, [self.read_text(f"{self.file}.lock")])]
         # pyproject.toml also names the default groups of a lock, and the options of builds.
         return [self.read_text(name) for name in (self.file, PYPROJECT, POETRY_LOCK)] if self.file else []
 
     def read_text(self, name: str) -> str:
         """Return the content of a file in the project; empty if it does not exist."""
-        path = self.folder / name
-        return decode_text_file(path.read_bytes(), errors="replace") if path.is_file() else ""
+        return FILES.read_text(self.folder, name)
 
     def list_index_options(self) -> list[str]:
-        """Return the options that lead to the project's indexes. uv's output lacks them, and their credentials."""
+        """Return the options that choose indexes and their files. uv's output lacks them, and their credentials."""
         if not self.has_requirements:
             return []
         lines = [line for text in self._requirement_texts for line in _INDEX_OPTION.findall(text)]
@@ -120,6 +200,10 @@ class Project:
         defaults = self._get_tool("uv").get("default-groups", ["dev"])
         default_groups = [f"--group={name}" for name in groups if defaults == "all" or name in defaults]
         return [self.file, *self.list_selection_options(), *default_groups]
+
+    def list_script_options(self) -> list[str | Path]:
+        """Return the option with which `uv pip compile` finds the indexes in a script's block."""
+        return self.list_sources()[1:] if self.is_script else []
 
     def map_poetry_versions(self) -> dict[str, list[tuple[str, str]]]:
         """Return the versions of each package in Poetry's lock file, with their markers."""
@@ -170,8 +254,7 @@ class Project:
 
     @cached_property
     def _script_block(self) -> str | None:
-        is_script = self.file.endswith(".py") and self.file != SETUP
-        return (find_script_block(self.read_text(self.file)) or "") if is_script else None
+        return (find_script_block(self.read_text(self.file)) or "") if self.is_script else None
 
     @cached_property
     def _pyproject(self) -> dict[str, Any]:

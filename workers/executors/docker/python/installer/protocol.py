@@ -21,8 +21,6 @@ JOB_FOLDER: Final = Path("/var/tmp/dms")
 JOB_ENVIRONMENT: Final = JOB_FOLDER / "venv"
 REPORTS: Final = "reports"
 BYTECODE: Final = "bytecode"
-# uv takes a build of a folder from its cache while these keep their ctime, whatever has happened to the sources.
-BUILD_FILES: Final = ("pyproject.toml", "setup.py", "setup.cfg")
 # The platforms of NVIDIA, AMD and Intel, as PyTorch calls them.
 CUDA, HIP, XPU = "cuda", "hip", "xpu"
 

@@ -1,4 +1,4 @@
-"""The exact packages of a job, read from the requirements that uv writes.
+"""The exact packages of a job: a lock of uv, and requirements that `uv pip compile` has written.
 
 pylock.toml would say more, but to write that, uv downloads every wheel for which the index has no hash, each time.
 """
@@ -9,9 +9,12 @@ import re
 from dataclasses import dataclass, field
 from typing import Final
 
+from workers.executors.docker.python.installer.uv_lock import UvLock
+
 _INDEX_COMMENT: Final = "# from "
 _VERSIONED: Final = re.compile(r"([\w.-]+)(?:\[.*\])?==([^\s;]+)(?: ; (.*))?")
 _FROM_GIT: Final = re.compile(r"(([\w.-]+)(?:\[.*\])? @ git\+\S+@)([0-9a-f]{40})(\S*)")
+_NAME_END: Final = re.compile(r"[^\w.-]")
 _FROM_SERVER: Final = re.compile(r"(?!-e)(\S+ @ )?(git\+|https?://)")
 
 
@@ -26,6 +29,11 @@ class Requirement:
     def is_local(self) -> bool:
         """Whether it is made of the project's files, which differ from job to job."""
         return not (_VERSIONED.match(self.text) or _FROM_SERVER.match(self.text))
+
+    @property
+    def name(self) -> str:
+        """Its name. uv writes that of a local package only if the project has."""
+        return _NAME_END.split(self.text)[0]
 
     def find_version(self) -> tuple[str, str, str] | None:
         """Return its name, its version and its marker, if it comes from an index."""
@@ -60,10 +68,15 @@ def map_versions(requirements: list[Requirement]) -> dict[str, str]:
 
 @dataclass(frozen=True)
 class Resolution:
-    """`resolved` has what uv has chosen for this machine, and `locked` what the project's own lock file names."""
+    """`resolved` has what uv has chosen for this machine, and `locked` what the project's pylock.toml names.
+
+    The packages of `uv_lock` come with them, except those that they have `replaced`.
+    """
 
     resolved: list[Requirement] = field(default_factory=list)
     locked: list[Requirement] = field(default_factory=list)
+    uv_lock: UvLock = field(default_factory=UvLock)
+    replaced: list[str] = field(default_factory=list)
 
     def list_local(self) -> list[str]:
         """Return the requirements that each job builds for itself."""
@@ -79,4 +92,5 @@ class Resolution:
 
     def map_commits(self) -> dict[str, str]:
         """Return the commits of the packages that come from Git."""
-        return dict(filter(None, map(Requirement.find_commit, (*self.resolved, *self.locked))))
+        commits = filter(None, map(Requirement.find_commit, (*self.resolved, *self.locked)))
+        return {**self.uv_lock.map_commits(), **dict(commits)}

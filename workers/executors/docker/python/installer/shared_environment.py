@@ -3,38 +3,34 @@
 from __future__ import annotations
 
 import fcntl
-import hashlib
 import json
 import os
 import shutil
 import sys
-import sysconfig
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
 from deployments.spec.python.poetry import normalize_name
-from workers.executors.docker.python.installer.lock_files import install_lock_file
+from workers.executors.docker.python.installer.cache_files import compute_cache_key
 from workers.executors.docker.python.installer.project import Project
 from workers.executors.docker.python.installer.protocol import BYTECODE, Step
+from workers.executors.docker.python.installer.pylock import install_pylock
 from workers.executors.docker.python.installer.reporter import Reporter
 from workers.executors.docker.python.installer.resolution import Resolution, map_versions
 from workers.executors.docker.python.installer.uv import Uv, write_requirements
+from workers.executors.docker.python.installer.uv_project import UvProject
 
 ENVIRONMENTS: Final = "environments"
+# This folder of an environment keeps the editable packages of jobs.
+EDITABLES: Final = "editables"
 # This file is written last, so an environment that has it is complete.
 VERSIONS: Final = "versions.json"
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 # A new environment takes bytecode from this many others.
 BYTECODE_SOURCES: Final = 4
 OPENCV_WITH_WINDOWS: Final = ("opencv-python", "opencv-contrib-python")
-
-
-def compute_cache_key(*parts: object) -> str:
-    """Return the name for something in the cache that depends on these parts, and on the image's Python."""
-    content = json.dumps([sys.version, sys.executable, sysconfig.get_platform(), *parts], sort_keys=True)
-    return hashlib.sha256(content.encode()).hexdigest()[:32]
 
 
 def get_site_packages(environment: Path) -> Path:
@@ -45,28 +41,30 @@ def get_site_packages(environment: Path) -> Path:
 class SharedEnvironment:
     """The environment with those packages of a resolution that are not made of the project's files."""
 
-    def __init__(self, cache: Path, project: Project, resolution: Resolution) -> None:
+    def __init__(self, cache: Path, project: Project, uv_project: UvProject, resolution: Resolution) -> None:
         self._project = project
+        self._uv_project = uv_project
         self._resolution = resolution
         self._requirements = resolution.group_shared_by_index()
-        lock = project.digest if project.has_lock_file else ""
-        self.folder = (
-            cache / ENVIRONMENTS / compute_cache_key(self._requirements, lock, self._list_own_wheels())
-        )
+        locks = (project.has_pylock and project.digest, resolution.uv_lock.text, resolution.replaced)
+        choices = (project.list_selection_options(), project.settings, self._list_own_wheels())
+        self.folder = cache / ENVIRONMENTS / compute_cache_key(self._requirements, locks, choices)
 
     def _list_own_wheels(self) -> list[tuple[str, int, float]]:
         """Return the project's files that serve as an index. People build them again without a new version."""
-        folders = filter(None, map(self._find_own_folder, self._requirements))
+        indexes = [*self._requirements, *self._resolution.uv_lock.list_indexes()]
+        folders = filter(None, map(self._find_own_folder, indexes))
         wheels = sorted(wheel for folder in folders for wheel in folder.glob("*.whl"))
         return [(wheel.name, wheel.stat().st_size, wheel.stat().st_mtime) for wheel in wheels]
 
     def _find_own_folder(self, index: str) -> Path | None:
-        folder = Path(unquote(urlsplit(index).path))
-        return (
-            folder
-            if index.startswith("file:") and self._project.folder in (folder, *folder.parents)
-            else None
-        )
+        if index.startswith("file:"):
+            index = unquote(urlsplit(index).path)
+        if not index or "://" in index:
+            return None
+        top = self._uv_project.file.parent if self._resolution.uv_lock.text else self._project.folder
+        folder = Path(os.path.normpath(top / index))
+        return folder if top in (folder, *folder.parents) or folder in self._project.local_folders else None
 
     def ensure_installed(self, uv: Uv, reporter: Reporter) -> dict[str, str]:
         """Install the packages unless another job has done so, and return their versions."""
@@ -88,18 +86,23 @@ class SharedEnvironment:
         begun = self.folder.with_suffix(".begun")
         if begun.exists() and begun.read_text() != BOOT_ID.read_text():
             # After a power cut, the files that uv has just unpacked into its cache may be empty.
-            names = map_versions([*self._resolution.resolved, *self._resolution.locked])
+            resolution = self._resolution
+            names = [
+                *map_versions([*resolution.resolved, *resolution.locked]),
+                *resolution.uv_lock.list_names(is_local=False),
+            ]
             uv.run("cache", "clean", *names, *(f"{name}-headless" for name in OPENCV_WITH_WINDOWS))
         _write_durably(begun, BOOT_ID.read_text())
         shutil.rmtree(self.folder, ignore_errors=True)
         uv.run("venv", "--no-project", "--python", sys.executable, self.folder)
-        for index, requirements in self._requirements.items():
-            # A project may have tied a package to an index that uv does not search by itself.
-            options = [f"--index={index}"] if index.startswith("http") else []
-            options += ["--refresh"] if self._find_own_folder(index) else []
-            uv.install(self.folder, *options, "--requirements", write_requirements("shared", requirements))
-        if self._project.has_lock_file:
-            install_lock_file(self._project, uv, self.folder)
+        # A package that is built without isolation needs PyTorch first, which is either locked or replaced.
+        if self._resolution.replaced:
+            self._install_requirements(uv)
+        self._install_uv_lock()
+        if not self._resolution.replaced:
+            self._install_requirements(uv)
+        if self._project.has_pylock:
+            install_pylock(self._project, uv, self.folder)
         versions = self._list_versions()
         self._replace_opencv(uv, versions)
         for other in self._list_recently_used()[:BYTECODE_SOURCES]:
@@ -107,6 +110,24 @@ class SharedEnvironment:
         sync_file_system(self.folder)
         _write_durably(self.folder / VERSIONS, json.dumps(versions))
         begun.unlink()
+
+    def _install_requirements(self, uv: Uv) -> None:
+        for index, requirements in self._requirements.items():
+            # A project may have tied a package to an index that uv does not search by itself.
+            options = [f"--index={index}"] if index.startswith("http") else []
+            options += ["--refresh"] if self._find_own_folder(index) else []
+            options += map(str, self._project.list_script_options())
+            uv.install(self.folder, *options, "--requirements", write_requirements("shared", requirements))
+
+    def _install_uv_lock(self) -> None:
+        if (lock := self._resolution.uv_lock).text:
+            without = [*lock.list_names(is_local=True), *self._resolution.replaced]
+            own = [
+                package.name
+                for package in lock.packages
+                if package.kind == "registry" and self._find_own_folder(package.place)
+            ]
+            self._uv_project.sync(lock, self.folder, without=without, refreshed=own)
 
     def _list_recently_used(self) -> list[Path]:
         """Return the complete environments of this cache, the last used one first."""

@@ -1,0 +1,339 @@
+"""A job has the packages that the real `uv run` has in the same folder, from the same sources and in its places."""
+
+import io
+import json
+import posixpath
+import shutil
+import tarfile
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+import pytest
+
+from deployments.spec.python.dependencies import find_project
+from dmsweb.client.script.project import LocalTree
+from tests.integration.docker_rig import Rig
+from tests.integration.python_machine import INDEX_URL, Machine, start_machine
+from tests.support.folders import write_files
+from tests.support.python_jobs import publish_wheel, write_wheel
+from workers.executors.order import Mount
+
+# It builds one module, which tells the settings of its build, and whether that could import gamma.
+BACKEND = """
+import importlib.util, os, tomllib, zipfile
+def build_wheel(folder, config_settings=None, metadata_directory=None, is_editable=False):
+    project = tomllib.load(open("pyproject.toml", "rb"))["project"]
+    name, version = project["name"].replace("-", "_"), project.get("version", "7")
+    info, wheel = f"{name}-{version}.dist-info", f"{name}-{version}-py3-none-any.whl"
+    needs = "".join(f"Requires-Dist: {text}\\n" for text in project.get("dependencies", ()))
+    build = f"{config_settings or None} {bool(importlib.util.find_spec('gamma'))} {os.environ.get('FLAVOUR')}"
+    with zipfile.ZipFile(f"{folder}/{wheel}", "w") as archive:
+        archive.writestr(*((f"{name}.pth", os.getcwd()) if is_editable else (f"{name}.py", "")))
+        archive.writestr(f"{info}/METADATA", f"Metadata-Version: 2.1\\nName: {name}\\nVersion: {version}\\n{needs}")
+        archive.writestr(f"{info}/WHEEL", f"Wheel-Version: 1.0\\nGenerator: {build}\\nRoot-Is-Purelib: true\\n")
+        archive.writestr(f"{info}/RECORD", "")
+    return wheel
+def build_editable(folder, config_settings=None, metadata_directory=None):
+    return build_wheel(folder, config_settings, is_editable=True)
+"""
+BUILT = '[build-system]\nrequires = ["backend"]\nbuild-backend = "backend"\n'
+PROBE = """
+import glob, importlib.metadata, json, os, pathlib, sys
+packages = {
+    found.name.replace("_", "-"): [
+        found.version, json.loads(found.read_text("direct_url.json") or "{}").get("dir_info"),
+        json.loads(found.read_text("direct_url.json") or "{}").get("url"), found.read_text("WHEEL"),
+    ]
+    for found in reversed(list(importlib.metadata.distributions())) if found.name not in ("pip", "uv")
+}
+paths = glob.glob("[se]*/**/*.txt", root_dir=sys.prefix, recursive=True)
+data = {path: pathlib.Path(sys.prefix, path).read_text() for path in paths}
+print(json.dumps({"packages": packages, "data": data}))
+"""
+
+
+def format_project(name: str, *dependencies: str, rest: str = "", version: str = 'version = "1"') -> str:
+    listed = f"dependencies = {json.dumps(dependencies)}"
+    return f'[project]\nname = "{name}"\n{version}\nrequires-python = ">=3.11"\n{listed}\n{rest}\n'
+
+
+def format_script(*lines: str) -> str:
+    return "".join(f"# {line}\n" for line in ("/// script", *lines, "///")) + PROBE
+
+
+@dataclass(frozen=True)
+class Case:
+    """A repository. With `lock`, uv locks it first, and `edits` follow. `versions` proves that the case has a point."""
+
+    files: Mapping[str, str]
+    versions: Mapping[str, str]
+    script: str = "probe.py"
+    lock: str = ""
+    edits: Mapping[str, str] = field(default_factory=dict)
+    additions: Sequence[str] = ()
+
+
+# The folder has the name of a package in the index, and a path dependency of its own.
+PATH_SOURCES = {
+    "app/pyproject.toml": format_project(
+        "lab", "tools", rest=f'{BUILT}[tool.uv.sources]\ntools = {{path = "gamma"}}'
+    ),
+    "app/gamma/pyproject.toml": format_project(
+        "tools",
+        "common",
+        rest=f'{BUILT}[tool.uv.sources]\ncommon = {{path = "../../common", editable = true}}',
+    ),
+    "common/pyproject.toml": format_project("common", "beta<2", rest=BUILT),
+}
+WORKSPACE = {
+    "pyproject.toml": format_project(
+        "top",
+        "gamma",
+        rest='[tool.uv]\nworkspace.members = ["members/*"]\nconstraint-dependencies = ["beta<2"]\n'
+        "sources.alpha = {workspace = true}\nsources.copied = {workspace = true, editable = false}",
+    ),
+    "members/lab/pyproject.toml": format_project("lab", "alpha", "copied"),
+    "members/alpha/pyproject.toml": format_project("alpha", "beta", rest=BUILT),
+    "members/copied/pyproject.toml": format_project("copied", rest=BUILT),
+}
+BUILD_SETTINGS = """[tool.uv]
+required-version = ">=0.5"
+override-dependencies = ["beta==1.0"]
+no-build-isolation-package = ["unisolated"]
+config-settings = {speed = "high"}
+config-settings-package = {source = {colour = "red"}}
+extra-build-dependencies = {source = ["gamma"]}
+extra-build-variables = {lab = {FLAVOUR = "mint"}}
+"""
+IN_WORKSPACE = {"alpha": "1", "beta": "1.0", "copied": "1"}
+FROM_PATHS = {"lab": "1", "tools": "1", "common": "1", "beta": "1.0"}
+OLD_BETA = {"pyproject.toml": format_project("lab", "beta==1.0")}
+SCRIPT_SOURCES = '[tool.uv]\n# sources.tools = {path = "../gamma"}\n# config-settings = {speed = "high"}'
+CASES = {
+    "paths": Case(PATH_SOURCES, FROM_PATHS, "app/probe.py"),
+    "locked paths": Case(PATH_SOURCES, FROM_PATHS, "app/probe.py", lock="--project=app"),
+    "workspace": Case(WORKSPACE, IN_WORKSPACE, "members/lab/probe.py"),
+    "locked workspace": Case(WORKSPACE, IN_WORKSPACE, "members/lab/probe.py", lock="--project=."),
+    "stale lock": Case(
+        OLD_BETA,
+        {"alpha": "1.0", "beta": "1.0"},
+        lock="--project=.",
+        edits={"pyproject.toml": format_project("lab", "alpha")},
+    ),
+    "with wins over the lock": Case(
+        OLD_BETA, {"alpha": "1.0", "beta": "2.0"}, lock="--project=.", additions=["beta>1", "alpha"]
+    ),
+    "with prefers the lock": Case(OLD_BETA, {"alpha": "1.0", "beta": "1.0"}, additions=["alpha"]),
+    "build settings": Case(
+        {
+            "pyproject.toml": format_project(
+                "lab", "alpha", "backend", "gamma", "source", "unisolated", rest=BUILT + BUILD_SETTINGS
+            )
+        },
+        dict.fromkeys(["alpha", "backend", "beta", "gamma", "source", "unisolated"], "1.0") | {"lab": "1"},
+    ),
+    "data files": Case(
+        {"pyproject.toml": format_project("lab", "themes", rest=BUILT, version='dynamic = ["version"]')},
+        {"lab": "7", "themes": "1.0"},
+    ),
+    "settings of the repository": Case(
+        {
+            "uv.toml": f'index = [{{url = "{INDEX_URL}/special"}}]',
+            "app/pyproject.toml": format_project("lab", "beta"),
+        },
+        {"beta": "0.5"},
+        "app/probe.py",
+    ),
+    "locked script": Case(
+        {
+            "bin/probe.py": format_script('dependencies = ["tools", "beta==1.0"]', SCRIPT_SOURCES),
+            "gamma/pyproject.toml": format_project("tools", rest=BUILT),
+        },
+        {"alpha": "1.0", "beta": "1.0", "tools": "1"},
+        "bin/probe.py",
+        lock="--script=bin/probe.py",
+        edits={"bin/probe.py": format_script('dependencies = ["tools", "beta"]', SCRIPT_SOURCES)},
+        additions=["alpha"],
+    ),
+}
+IN_CI = ("paths", "workspace", "stale lock", "build settings", "data files")
+
+
+def publish_source_archive(index: Path, name: str) -> None:
+    (index / name).mkdir()
+    pyproject = format_project(name, rest=BUILT, version='version = "1.0"').encode()
+    entry = tarfile.TarInfo(f"{name}-1.0/pyproject.toml")
+    entry.size = len(pyproject)
+    with tarfile.open(index / name / f"{name}-1.0.tar.gz", "w:gz") as archive:
+        archive.addfile(entry, io.BytesIO(pyproject))
+
+
+@pytest.fixture
+def machine(rig: Rig, tmp_path: Path) -> Machine:
+    machine = start_machine(rig, tmp_path)
+    publish_wheel(machine.index, "beta", "2.0")
+    publish_wheel(machine.index / "special", "beta", "0.5")
+    publish_wheel(machine.index, "backend", "1.0", files={"backend.py": BACKEND})
+    data = {f"themes-1.0.data/data/{path}": path for path in ("share/jupyter/dark.txt", "etc/jupyter/on.txt")}
+    publish_wheel(machine.index, "themes", "1.0", files=data)
+    for name in ("source", "unisolated"):
+        publish_source_archive(machine.index, name)
+    return machine
+
+
+def run_in_folder(machine: Machine, folder: Path, script: str, **options):
+    """Run a shell script in a job that has the folder itself, and return its pins and its output."""
+    request = machine.build_request({}, "sh", "-ec", script, **options)
+    return machine.finish(replace(request, mounts=(Mount(folder, "/work"),)))
+
+
+def read_files(folder: Path) -> dict[Path, bytes]:
+    return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+
+
+def read_versions(output: str) -> dict[str, str]:
+    return {name: facts[0] for name, facts in json.loads(output.splitlines()[-1])["packages"].items()}
+
+
+@pytest.mark.parametrize(
+    "case",
+    [pytest.param(case, id=name, marks=[pytest.mark.ci] * (name in IN_CI)) for name, case in CASES.items()],
+)
+@pytest.mark.any_engine
+def test_job_has_the_environment_of_uv_run_and_leaves_the_project_alone(machine: Machine, case: Case) -> None:
+    top = write_files(machine.folder / "repository", {".git/HEAD": "", case.script: PROBE, **case.files})
+    if case.lock:
+        run_in_folder(machine, top, f"uv lock {case.lock}")
+    files = read_files(write_files(top, case.edits))
+    project = find_project(LocalTree(), (top / case.script).parent, top / case.script)
+    assert project.find_enclosing_folder() == top
+    python = {
+        "project": posixpath.normpath(f"/work/{project.folder.relative_to(top)}"),
+        "dependencies": project.dependencies.file,
+        "with": list(case.additions),
+    } | ({"package": project.workspace_member} if project.workspace_member else {})
+    enter = f"cd ./{posixpath.dirname(case.script)}"
+
+    pins, output = run_in_folder(machine, top, f"{enter}; python probe.py", python=python)
+    from_cache = run_in_folder(machine, top, f"{enter}; python probe.py", python=python)
+
+    assert read_files(top) == files
+    assert (pins, output) == from_cache
+    assert ("is out of date" in output) == ("alpha" in case.edits.get("pyproject.toml", ""))
+    options = "".join(f" --with '{text}'" for text in case.additions)
+    _, judged = run_in_folder(machine, top, f"{enter}; unset VIRTUAL_ENV; uv run -qn{options} probe.py")
+    assert json.loads(output.splitlines()[-1]) == json.loads(judged)
+    assert read_versions(output) == case.versions
+
+
+@pytest.mark.parametrize("is_stale", [False, True], ids=["no lock", "stale lock"])
+@pytest.mark.any_engine
+def test_project_keeps_the_versions_that_its_job_has_locked(machine: Machine, is_stale: bool) -> None:
+    top = write_files(machine.folder / "lab", OLD_BETA | {"probe.py": PROBE})
+    if is_stale:
+        run_in_folder(machine, top, "uv lock")
+    write_files(top, {"pyproject.toml": format_project("lab", "beta", "gamma")})
+    options = {"python": {"dependencies": "uv.lock" if is_stale else "pyproject.toml"}}
+    first = run_in_folder(machine, top, "python probe.py", **options)
+    machine.stop_index()
+    assert run_in_folder(machine, top, "python probe.py", **options) == first
+    machine.start_index()
+    publish_wheel(machine.index, "gamma", "2.0")
+    shutil.rmtree(machine.cache)
+
+    assert run_in_folder(machine, top, "python probe.py", pins=first[0], **options) == first
+    machine.stop_index()
+    assert run_in_folder(machine, top, "python probe.py", pins=first[0], **options) == first
+
+
+@pytest.mark.any_engine
+def test_lock_from_an_index_in_the_persons_own_settings_is_not_moved_to_another(machine: Machine) -> None:
+    top = write_files(machine.folder / "lab", {"pyproject.toml": format_project("lab", "beta")})
+    run_in_folder(machine, top, f"uv lock --index {INDEX_URL}/special")
+    files = {"uv.lock": (top / "uv.lock").read_text(), "pyproject.toml": format_project("lab", "beta")}
+
+    assert machine.run(files, "")[0].versions == {"beta": "0.5"}
+    stale = files | {"pyproject.toml": format_project("lab", "beta", "gamma")}
+    assert f"out of date, and has packages from {INDEX_URL}/special" in machine.fail(stale).detail
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        {"requirements.txt": "-e ./app"},
+        {
+            "pyproject.toml": format_project(
+                "top",
+                "lab",
+                rest='optional-dependencies.x = ["missing"]\n[tool.uv.sources]\nlab = {path = "app"}',
+            )
+        },
+    ],
+    ids=["requirements", "no lock is possible"],
+)
+@pytest.mark.any_engine
+def test_nested_paths_are_no_names_of_packages_where_uv_run_does_not_apply(machine: Machine, files) -> None:
+    _, output = machine.run(files | PATH_SOURCES, PROBE)
+
+    assert read_versions(output) == FROM_PATHS
+
+
+@pytest.mark.any_engine
+def test_locked_wheel_in_the_project_is_installed_again_when_it_changes(machine: Machine) -> None:
+    pyproject = format_project(
+        "lab", "own", rest='[tool.uv]\nfind-links = ["wheels"]\nrequired-version = "==0.1"'
+    )
+    for word in ("old", "newer"):
+        request = machine.build_request({"pyproject.toml": pyproject}, "python", "-c", "import own")
+        write_wheel(request.mounts[0].source / "wheels", "own", "1", files={"own.py": f"print('{word}')"})
+        assert machine.finish(request)[1] == word
+        assert (request.mounts[0].source / "pyproject.toml").read_text() == pyproject
+
+
+@pytest.mark.parametrize("file", ["pyproject.toml", "uv.lock"])
+@pytest.mark.any_engine
+def test_pytorch_fits_the_machine_unless_the_project_has_locked_it(machine: Machine, file: str) -> None:
+    publish_wheel(machine.index, "nvidia-cuda-runtime", "13.0")
+    publish_wheel(machine.index, "torch", "2.9", requires=["nvidia-cuda-runtime", "beta"])
+    publish_wheel(machine.index / "whl" / "cpu", "torch", "2.8+cpu", requires=["beta"])
+    publish_wheel(machine.index, "vision", "1.0", requires=["torch"])
+    top = write_files(
+        machine.folder / "lab",
+        {"probe.py": PROBE, "gamma/pyproject.toml": format_project("tools", rest=BUILT)},
+    )
+    write_files(
+        top,
+        {
+            "pyproject.toml": format_project(
+                "lab", "torch", "tools", rest='[tool.uv.sources]\ntools = {path = "gamma"}'
+            )
+        },
+    )
+    if file == "uv.lock":
+        run_in_folder(machine, top, "uv lock")
+    options = {
+        "python": {"dependencies": file, "with": ["vision"]},
+        "environment": machine.imitate_pytorch_index(),
+    }
+
+    pins, output = run_in_folder(machine, top, "python probe.py", **options)
+
+    torch = {"torch": "2.9", "nvidia-cuda-runtime": "13.0"} if file == "uv.lock" else {"torch": "2.8+cpu"}
+    assert read_versions(output) == {"beta": "2.0", "tools": "1", "vision": "1.0", **torch}
+    shutil.rmtree(machine.cache)
+    assert run_in_folder(machine, top, "python probe.py", pins=pins, **options) == (pins, output)
+
+
+@pytest.mark.any_engine
+def test_index_that_wants_a_password_is_explained_and_gets_it_from_variables(machine: Machine) -> None:
+    (machine.index / "password").touch()
+    files = {
+        "pyproject.toml": format_project("lab", "beta"),
+        "uv.toml": f'index = [{{name = "lab", url = "{INDEX_URL}"}}]',
+    }
+    login = ["UV_INDEX_LAB_USERNAME=ann", "UV_INDEX_LAB_PASSWORD=open-sesame"]
+
+    assert "UV_INDEX_LAB_PASSWORD" in machine.fail(files).detail
+    assert machine.run(files, "", environment=login)[0].versions == {"beta": "2.0"}
+    assert not any(b"sesame" in content for content in read_files(machine.cache).values())
