@@ -10,7 +10,7 @@ from deployments.pages.actions.views import ROUTES as SELECTION_ROUTES
 from deployments.pages.arrays.views import ROUTES as OF_ARRAYS
 from deployments.pages.change import views as change_views
 from deployments.pages.change.move_view import deployment_move
-from deployments.pages.comparison.views import best_tasks_card, comparison_page
+from deployments.pages.comparison.views import best_tasks_card, code_difference_page, comparison_page
 from deployments.pages.form import gallery
 from deployments.pages.form import views as form_views
 from deployments.pages.form.folder_selection import select_folder_files
@@ -47,6 +47,7 @@ urlpatterns = [
     path("new/apps/<str:catalogue>/<str:name>", gallery.logo, name="template-logo"),
     path("templates/", template_add, name="template-add"),
     path("compare/", comparison_page, name="comparison"),
+    path("compare/code/", code_difference_page, name="code-difference"),
     *OF_ARRAYS,
     path("arrays/<array:array>/best/", best_tasks_card, name="array-best"),
     *SELECTION_ROUTES,

@@ -16,7 +16,7 @@ TOPICS = (
     Topic(
         "Deployments",
         "Deploy ensembles, follow them, share them, stop them and start them again.",
-        "deployments arrays comparison schedules versions events dms/node/deployment dms/node/template",
+        "deployments arrays comparison code schedules versions events dms/node/deployment dms/node/template",
     ),
     Topic(
         "Allocations",

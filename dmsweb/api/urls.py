@@ -11,9 +11,10 @@ from deployments.entry.api.volumes import VolumeViewSet
 from deployments.operations.array.api import ArrayViewSet
 from deployments.operations.change.api import VersionViewSet
 from deployments.operations.schedule.api import ScheduleViewSet
-from deployments.pages.comparison.api import ComparisonView
+from deployments.pages.comparison.api import CodeDifferenceView, ComparisonView
 from deployments.placement.bids.api import BidRequestViewSet, BidViewSet
 from deployments.remote.api import JobViewSet, PartViewSet
+from deployments.storage.code.api import CodeArchiveView, ReproductionView
 from deployments.storage.dataset.api import DatasetViewSet
 from deployments.storage.image.api import ImageViewSet
 from deployments.storage.secret.api import SecretViewSet
@@ -91,6 +92,9 @@ v1 = [
     path("login/claim", LoginClaimView.as_view(), name="login-claim"),
     path("me/", MeView.as_view(), name="me"),
     path("comparison/", ComparisonView.as_view(), name="comparison"),
+    path("code/", ReproductionView.as_view(), name="code"),
+    path("code/archive/", CodeArchiveView.as_view(), name="code-archive"),
+    path("code/difference/", CodeDifferenceView.as_view(), name="code-difference-api"),
     *router.urls,
     # All other paths below /api/v1/ are behaviors, or do not exist.
     path("<path:path>", BehaviorView.as_view(), name="behavior"),

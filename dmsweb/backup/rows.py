@@ -18,6 +18,8 @@ from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.spec.formats.results import AttemptResults, Omission
 from deployments.statements.results import NOT_IN_BACKUP, LogsNotInBackup, ResultsNotInBackup
+from deployments.storage.code.rules.retention import derive_lasting_digest
+from deployments.storage.code.uploads import list_job_upload_digests
 from deployments.storage.files.services import list_file_digests_in_use, list_rollback_file_digests
 from deployments.storage.results.retention import is_handed_over
 from dmsweb.backup.contents import BackupOmission
@@ -59,12 +61,13 @@ def collect_vm_image_files(home: Path) -> dict[str, Path]:
 
 
 def collect_uploaded_files(home: Path) -> dict[str, Path]:
-    """Return the uploads that deployments need to run again, and the records of the first files of volumes.
+    """Return the uploads that deployments need to run again, the code of jobs, and the first files of volumes.
 
     Those of guests are left out: their own sites send them again. So are results, which
     `iter_results_files` has.
     """
     needed = list_file_digests_in_use(with_results=False) | list_rollback_file_digests()
+    code = {digest: derive_lasting_digest(digest) for digest in list_job_upload_digests()}
     guests = list_guest_folders()
     paths: list[Path] = []
     for root in (
@@ -72,7 +75,9 @@ def collect_uploaded_files(home: Path) -> dict[str, Path]:
         for folder in list_store_folders(home)
         if extract_owner_folder(folder.parent.name) not in guests
     ):
-        bundles = needed.intersection(path.name for path in root.glob("bundles/*"))
+        present = {path.name for path in root.glob("bundles/*")}
+        # Until the next cleanup has set the code of a new job apart, its upload stands in.
+        bundles = present & {*needed, *(part if part in present else whole for whole, part in code.items())}
         paths += [path for bundle in bundles for path in BundleStore(root).list_bundle_files(bundle)]
         paths += root.glob("begun/*")
     return {path.relative_to(home).as_posix(): path for path in paths}

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from dmsweb.client.errors import InvalidArgument, JobFailed, WaitTimeout
     from dmsweb.client.job import Job
     from dmsweb.client.job_array import JobArray, Task
+    from dmsweb.client.job_code import FetchedCode
     from dmsweb.client.machines import GpuGroup, Machine
     from dmsweb.client.volumes.sync import SyncResult
 
@@ -27,6 +28,7 @@ __all__ = [
     "Client",
     "Comparison",
     "Dependency",
+    "FetchedCode",
     "GpuGroup",
     "InvalidArgument",
     "Job",
@@ -46,6 +48,7 @@ _MODULES = {
     "Client": "dmsweb.client.client",
     "Comparison": "dmsweb.client.comparison",
     "Dependency": "dmsweb.client.arguments",
+    "FetchedCode": "dmsweb.client.job_code",
     "GpuGroup": "dmsweb.client.machines",
     "InvalidArgument": "dmsweb.client.errors",
     "Job": "dmsweb.client.job",

@@ -863,6 +863,10 @@ class Get(Protocol):
     @overload
     def __call__(self, path: Literal["/bids/"], **params: object) -> PaginatedBidList: ...
     @overload
+    def __call__(self, path: Literal["/code/"], **params: object) -> Reproduction: ...
+    @overload
+    def __call__(self, path: Literal["/code/difference/"], **params: object) -> CodeDifference: ...
+    @overload
     def __call__(self, path: Literal["/comparison/"], **params: object) -> Comparison: ...
     @overload
     def __call__(self, path: Literal["/datasets/"], **params: object) -> PaginatedDatasetList: ...
@@ -1054,6 +1058,7 @@ CapabilityResponse = TypedDict("CapabilityResponse", {"Registered": MachineCapab
 Catalogue = TypedDict("Catalogue", {"behaviors": list[CatalogueEntry]})
 CatalogueEntry = TypedDict("CatalogueEntry", {"path": str, "request": dict[str, Any], "response": dict[str, Any], "doc": str, "allowed": NotRequired[bool]})
 ChangePlanResponse = TypedDict("ChangePlanResponse", {"ID": str, "Name": str, "Base": NotRequired[Entry], "To": NotRequired[int], "Changed": bool, "Difference": Difference, "Stays": list[str], "Notes": list[str], "Fits": bool, "Reasons": list[Reason], "PriceBefore": TotalDocument, "PriceAfter": TotalDocument, "Lent": bool, "Ask": str, "DiscardsUnchanged": NotRequired[list[str]], "StartsEmpty": NotRequired[list[str]], "Consent": NotRequired[list[Stranger]]})
+ChangedFile = TypedDict("ChangedFile", {"path": str, "change": str, "is_code": bool, "patch": str})
 ChangedRow = TypedDict("ChangedRow", {"object": NotRequired[str], "key": NotRequired[str], "kind": NotRequired[str], "called": NotRequired[str], "named": NotRequired[dict[str, dict[str, str]]], "before": NotRequired[dict[str, Any] | None], "after": NotRequired[dict[str, Any] | None], "left_out": NotRequired[int]})
 ChannelEntry = TypedDict("ChannelEntry", {"Name": str, "Way": str, "Shown": str, "Kinds": list[str], "On": bool, "Lacks": str})
 ChannelListResponse = TypedDict("ChannelListResponse", {"Channels": list[ChannelEntry], "Kinds": dict[str, str], "Schemes": list[str]})
@@ -1063,9 +1068,10 @@ CheckedSite = TypedDict("CheckedSite", {"DID": str, "Name": str, "Outgoing": boo
 ClearedCaches = TypedDict("ClearedCaches", {"ClearedBytes": int, "InUseBytes": int})
 ClientEntry = TypedDict("ClientEntry", {"ID": str, "Name": str, "PublicKey": str, "CreatedBy": str, "CreatedAt": str, "ExpiresAt": str, "Connected": bool, "Tunnel": NotRequired[Tunnel], "Configuration": str, "Problem": str})
 Clients = TypedDict("Clients", {"Clients": list[ClientEntry]})
+CodeDifference = TypedDict("CodeDifference", {"files": list[ChangedFile], "total": int, "packages_patch": str})
 ComparedPart = TypedDict("ComparedPart", {"part": str, "about": str, "verdict": str, "counted": float | None, "needed": str, "available": str})
-ComparedRun = TypedDict("ComparedRun", {"id": str, "name": str, "state": str, "created_at": str, "duration_s": float | None, "commit": str, "has_changes": bool, "parameters": dict[str, str], "metrics": dict[str, MetricValues], "curves": dict[str, RunCurve]})
-Comparison = TypedDict("Comparison", {"runs": list[ComparedRun], "parameters": list[str], "metrics": list[MetricColumn], "sort": MetricColumn | None, "best": str | None, "notes": list[str], "is_reading": bool})
+ComparedRun = TypedDict("ComparedRun", {"id": str, "name": str, "state": str, "created_at": str, "duration_s": float | None, "commit": str, "has_changes": bool, "code": str, "has_older_code": bool, "parameters": dict[str, str], "metrics": dict[str, MetricValues], "curves": dict[str, RunCurve]})
+Comparison = TypedDict("Comparison", {"runs": list[ComparedRun], "parameters": list[str], "metrics": list[MetricColumn], "sort": MetricColumn | None, "best": str | None, "notes": list[str], "newest_code_run": str, "is_reading": bool})
 ConnectResponse = TypedDict("ConnectResponse", {"Status": str, "Error": NotRequired[str], "Step": NotRequired[str], "Hint": NotRequired[str], "DID": NotRequired[str], "RTT": NotRequired[float]})
 ConnectionResponse = TypedDict("ConnectionResponse", {"Mode": str, "RelayURLs": list[str], "State": str, "Detail": str, "Relay": str, "Addresses": list[str], "Connections": list[OpenConnection]})
 ConnectionsCheckResponse = TypedDict("ConnectionsCheckResponse", {"Endpoint": CheckedEndpoint, "Sites": list[CheckedSite]})
@@ -1335,6 +1341,7 @@ RegisteredBidsResponse = TypedDict("RegisteredBidsResponse", {"Bids": list[BidEn
 ReleaseResponse = TypedDict("ReleaseResponse", {"OK": bool})
 RemoteDone = TypedDict("RemoteDone", {"OK": bool})
 RepositoryResponse = TypedDict("RepositoryResponse", {"Bundle": str, "Type": str, "Entries": int, "Bytes": int, "Commit": str, "LeftOut": list[str]})
+Reproduction = TypedDict("Reproduction", {"key": str, "name": str, "version": int, "workdir": str, "dms_words": list[str], "uv_words": list[str], "notes": list[str]})
 RequestDocument = TypedDict("RequestDocument", {"ID": NotRequired[str], "Nonce": NotRequired[int], "Request": NotRequired[list[AskedVersion]], "PeerExclusion": NotRequired[list[str]], "Price": NotRequired[str]})
 Reservation = TypedDict("Reservation", {"allocation_id": str, "deployment_id": str, "node": str, "owner": str, "state": NotRequired[str], "cpu_centicores": int, "ram_bytes": int, "disk_bytes": int, "gpus": NotRequired[list[GpuDocument]], "created_at": str, "expires_at": NotRequired[str | None], "predecessors": NotRequired[list[str]]})
 ResourcesDocument = TypedDict("ResourcesDocument", {"cpu": CpuDocument, "ram": SizeDocument, "disk": SizeDocument, "gpus": list[GpuDocument]})

@@ -32,7 +32,7 @@ class Comparison:
 
     @property
     def runs(self) -> list[answers.ComparedRun]:
-        """The rows, each with the `parameters` that differ, and the `last` and `best` value of its `metrics`."""
+        """The rows, each with the `parameters` that differ, its `metrics`, and a mark of its `code`."""
         return self.document["runs"]
 
     @property

@@ -21,6 +21,7 @@ from dmsweb.client.instances import (
     format_deployment_state,
     format_machine_name,
 )
+from dmsweb.client.job_code import FetchedCode, fetch_code, format_code_difference
 from dmsweb.client.job_resources import fetch_job_use, fetch_newest_results
 from dmsweb.client.logs import follow_log_lines, read_log_lines
 from dmsweb.client.metrics import fetch_metrics
@@ -201,6 +202,26 @@ class Job:
         if not downloader.download(self.id, instance["id"]):
             raise Refusal("results_incomplete", "; ".join(dict.fromkeys(downloader.problems)), status=409)
         return [mapping.here for mapping in mappings]
+
+    @add_hints_to_refusals()
+    def download_code(self, into: str | os.PathLike[str], *, version: int | None = None) -> FetchedCode:
+        """Copy the job's code and package versions into a new folder, and return the commands that repeat it there.
+
+        `version` is an earlier one of a continued job. What is missing causes a warning.
+        """
+        code = fetch_code(self._session, self._format_code_key(version), Path(into).expanduser())
+        for note in code.notes:
+            warnings.warn(note, stacklevel=3)
+        return code
+
+    @add_hints_to_refusals()
+    def diff(self, other: Job | str, *, version: int | None = None) -> str:
+        """Return a unified diff from this job's code and packages to those of `other`; empty if they are the same."""
+        keys = [self._format_code_key(version), other if isinstance(other, str) else other.id]
+        return format_code_difference(self._session.get("/code/difference/", run=keys))
+
+    def _format_code_key(self, version: int | None) -> str:
+        return self.id if version is None else f"{self.id}@{version}"
 
     def results(self, service: str = "", *, limit: int = 100) -> answers.ResultsSummary:
         """Return the newest `files` of the results, and the age of the site's `copy`, also while the job runs."""

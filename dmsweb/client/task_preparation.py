@@ -16,6 +16,7 @@ from dmsweb.client.files.upload import prepare_upload
 from dmsweb.client.history.database import open_history
 from dmsweb.client.history.jobs import JobRecord, save_job
 from dmsweb.client.job_secrets import add_secrets, read_secret_values
+from dmsweb.client.rerun.changed_files import describe_earlier_results
 from dmsweb.client.rerun.command_lock import lock_command
 from dmsweb.client.rerun.previous_job import (
     PreviousJob,
@@ -176,6 +177,8 @@ def prepare_task(
             inputs.folder, Path
         ):  # `compare` finds the runs of a project by it, also those of a sweep
             task = replace(task, metadata={**task.metadata, RUN_FOLDER: encode_folder(inputs.folder)})
+        if isinstance(upload, SelectedUpload):
+            task = replace(task, metadata={**task.metadata, **describe_earlier_results(session, upload)})
         if not (disk or task.sleep_after):  # a service keeps its files, so it keeps a fixed limit
             task = replace(task, uses_free_disk=True)
         submitter.check_ensemble(render_ensemble(task), options)

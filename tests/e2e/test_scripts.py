@@ -194,3 +194,22 @@ def test_schedule_runs_a_script(site: Site, project: Path) -> None:
         site.cli("schedules", "delete", "nightly")
 
     assert (project / "out/result").read_text() == "1.0 -"
+
+
+def test_fetched_code_repeats_a_job_with_its_versions(site: Site, project: Path) -> None:
+    write_files(project, {"train.py": f"{TRAIN}raise SystemExit(3)", ".gitignore": "data", "data/set": "1"})
+    command = ("run", "--name", "twice", "--env", "RATE=5", "train.py", "data/set")
+    assert site.cli(*command, check=False).returncode == 3
+    write_files(project, {"train.py": "print('fixed')"})
+    assert "changed: train.py\n" in site.cli(*command).stderr
+    assert "+print('fixed')" in site.cli("compare", "--diff", "twice@1", "twice").stdout
+    (project.parent / "last").mkdir()
+    site.cli("deployments", "cp", "twice:/work/.", "../last")
+    assert (project.parent / "last/train.py").read_text() == "print('fixed')"
+
+    repeat = site.cli("deployments", "cp", "--code", "twice@1", "../then").stdout
+    write_wheel(project.parent / "then/wheels", "alpha", "2.0")
+    environment = {**os.environ, "DMS_HOME": str(site.home)}
+    assert subprocess.run(["sh", "-c", repeat], env=environment, check=False).returncode == 3
+    assert (project.parent / "then/out/result").read_text() == "1.0 5 data/set"
+    assert "no empty folder" in site.cli("deployments", "cp", "--code", "twice", ".", check=False).stderr

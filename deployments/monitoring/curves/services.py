@@ -160,7 +160,7 @@ def _read_next_block(browser: FileBrowser, file: MetricsFile, cached: CachedSumm
     size, block = _read_range(browser, file.path, start, limit)
     if not summary.is_continued_by(block):
         return CachedSummary(FileSummary(file.format))
-    summary.add_block(block)
+    summary.add_block(block, file.given)
     if summary.table.is_outdated and not summary.is_other_table:
         return CachedSummary(summary.start_again())
     if file.format != "trainer" and size - summary.offset > UNREAD_MAX_BYTES + limit:

@@ -1,10 +1,12 @@
 """Reads a job's results: in its container while it runs, and otherwise from the newest that this site has."""
 
 import json
+import os
 import posixpath
 from collections.abc import Callable
-from contextlib import suppress
+from dataclasses import replace
 from functools import cached_property, partial
+from itertools import filterfalse
 from typing import Final
 
 from django.core.cache import cache
@@ -15,6 +17,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.access.browse.services import FileBrowser
 from deployments.lifecycle.nodes.selectors import require_online_machine
 from deployments.models import Allocation
+from deployments.monitoring.results.given_files import GivenFiles
 from deployments.monitoring.results.listing import (
     PathInfo,
     ResultsListing,
@@ -23,10 +26,10 @@ from deployments.monitoring.results.listing import (
 )
 from deployments.rules.browsing import ENTRIES_MAX
 from deployments.rules.states import ALLOCATION_TERMINAL, AllocationStatus
-from deployments.spec.formats.entries import FILE, decode_file_name
 from deployments.spec.formats.results import GENERATED_FOLDERS
-from deployments.storage.files.services import get_results_source, locate_job_bundle_store
+from deployments.storage.files.services import get_results_source
 from deployments.storage.results.copies import find_offline_results, list_job_copies
+from deployments.storage.results.job_folder import JobFolderReader
 from deployments.storage.results.reader import ResultsReader
 
 # Each folder of a listing is an exec session on the job's machine, so all cards and viewers share one listing.
@@ -55,7 +58,7 @@ class JobResults:
             raise refusal
 
     def list_files(self) -> ResultsListing:
-        """Return the files, as they were some seconds ago. Raise Refusal if they cannot be read at the moment."""
+        """Return the files that the job has written, as of some seconds ago. Raise Refusal if they cannot be read."""
         return self._load_listing(())
 
     def find_files(self, patterns: tuple[str, ...]) -> ResultsListing:
@@ -70,12 +73,16 @@ class JobResults:
             return LISTING.validate_python(document)
         changes_folder = allocation.parsed_spec.keep_changes
         if self.reader:
-            listing = list_stored_files(self.reader.entries.values(), self.places, changes_folder, patterns)
+            entries = filterfalse(self._given.has_entry, JobFolderReader(self.reader).entries.values())
+            listing = list_stored_files(entries, self.places, changes_folder, patterns)
         elif allocation.status == AllocationStatus.RUNNING:
             listing = self._list_running_job(patterns)
         else:
             # An ended job has none until its results arrive, which may be at any moment.
             return ResultsListing()
+        if patterns:
+            files = (replace(file, given=self._given.find_content(file.path)) for file in listing.files)
+            listing = replace(listing, files=tuple(files))
         cache.set(key, LISTING.dump_python(listing, mode="json"), LISTING_KEPT_S)
         return listing
 
@@ -112,26 +119,19 @@ class JobResults:
         source = get_results_source()
         return None if source.awaited(self.allocation) else source.open(self.allocation)
 
+    @cached_property
+    def _given(self) -> GivenFiles:
+        return GivenFiles(self.allocation)
+
     def _build_result_check(self) -> Callable[[str, PathInfo], bool]:
         """Return what says whether an entry of the running job is a result, and no upload or bytecode."""
-        allocation, uploaded = self.allocation, set[str]()
-        folder = allocation.parsed_spec.keep_changes
-        for file in allocation.workload.files:
-            if file.bundle and file.path == folder:
-                # Only a worker node may have a guest's upload. Without its list, every file counts as a result.
-                with suppress(Refusal):
-                    entries = locate_job_bundle_store(allocation, file.bundle).read_entries(file.bundle)
-                    uploaded = {
-                        f"{folder}/{decode_file_name(entry.path)}" for entry in entries if entry.type == FILE
-                    }
-        foreign = self._list_foreign_paths()
-        started = allocation.started_at.timestamp() if allocation.started_at else 0
+        folder, foreign = self.allocation.parsed_spec.keep_changes, self._list_foreign_paths()
 
         def is_result(path: str, info: PathInfo) -> bool:
-            if not (folder and path.startswith(f"{folder}/")):
-                return True
-            is_untouched = path in uploaded and info.changed <= started
-            return not (is_untouched or path in foreign or info.name in GENERATED_FOLDERS)
+            if info.type == "file" and self._given.has_file(os.fsencode(path[1:]), info):
+                return False
+            is_in_folder = bool(folder) and path.startswith(f"{folder}/")
+            return not (is_in_folder and (path in foreign or info.name in GENERATED_FOLDERS))
 
         return is_result
 

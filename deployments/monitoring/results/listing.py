@@ -15,6 +15,7 @@ from deployments.spec.formats.entries import FILE, NS, BundleEntry, parse_mtime_
 
 FOLDERS_MAX: Final = 16
 FILES_MAX: Final = 10_000
+GIVEN_END_BYTES: Final = 1_024
 # A program can give a file any time. This is the start of the year 3000.
 TIME_MAX_S: Final = 32_503_680_000
 
@@ -34,6 +35,14 @@ class PathInfo(BaseModel):
 
 
 @dataclass(frozen=True, slots=True)
+class GivenContent:
+    """The size of a file that a job was given, and the checksum of its last GIVEN_END_BYTES."""
+
+    size_bytes: int
+    end_checksum: int
+
+
+@dataclass(frozen=True, slots=True)
 class ResultFile:
     """A file in the results. `path` is absolute, and `name` begins as the job's `results` do: out/metrics.csv."""
 
@@ -41,6 +50,8 @@ class ResultFile:
     name: str
     size_bytes: int
     changed_at: datetime
+    # What an earlier run had left at this path. Only a search tells.
+    given: GivenContent | None = None
 
     @property
     def base_name(self) -> str:
@@ -111,7 +122,7 @@ def list_result_files(
         _, path, name = heapq.heappop(unread)
         if (info := inspect(path)) is None:
             continue
-        if info.type == "file":
+        if info.type == "file" and is_result(path, info):
             files[path] = _build_file(path, name, info)
         is_complete &= info.total <= len(info.entries)
         for entry in info.entries:

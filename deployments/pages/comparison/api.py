@@ -11,11 +11,14 @@ from rest_framework.response import Response
 from rest_framework.views import APIView
 
 from capabilities.caller import detect_request_source, get_caller_address, get_caller_identity
+from deployments.access.exec.services import EXEC
+from deployments.pages.comparison.code_difference import ChangedFile, CodeDifference, compare_code
 from deployments.pages.comparison.rules.goals import Goal
 from deployments.pages.comparison.rules.summary import RunCurve
 from deployments.pages.comparison.rules.table import ComparedRun, Comparison, MetricColumn, MetricValues
 from deployments.pages.comparison.services import LIST, ComparisonRequest, build_csv_response, compare_runs
 from deployments.pages.comparison.summaries import SummaryLoader
+from deployments.storage.code.api import RUN_HELP
 from node.pages.rest_fields import STATE_HELP
 
 PARAMETERS = [
@@ -67,6 +70,12 @@ class ComparedRunSerializer(serializers.Serializer[ComparedRun]):
     duration_s = serializers.FloatField(allow_null=True, help_text="How long all its attempts have run.")
     commit = serializers.CharField(help_text="The Git commit of its project; empty without one.")
     has_changes = serializers.BooleanField(help_text="Whether its files differed from that commit.")
+    code = serializers.CharField(
+        help_text="The same for runs with the same code and settings; empty if unknown."
+    )
+    has_older_code = serializers.BooleanField(
+        help_text="Whether a later run, or its array, has got other code."
+    )
     parameters = serializers.DictField(
         child=serializers.CharField(), help_text="The arguments and variables that differ between the runs."
     )
@@ -85,8 +94,11 @@ class ComparisonSerializer(serializers.Serializer[Comparison]):
     sort = MetricColumnSerializer(allow_null=True, help_text="The metric that the runs are sorted by.")
     best = serializers.CharField(source="best.id", allow_null=True, help_text="The id of the best run.")
     notes = serializers.ListField(
-        child=serializers.CharField(), help_text="Sentences about what was left out."
+        source="all_notes",
+        child=serializers.CharField(),
+        help_text="Sentences about different code, and about what was left out.",
     )
+    newest_code_run = serializers.CharField(help_text="The id of the run that has got its code last, if any.")
     is_reading = serializers.BooleanField(help_text="Whether the next request reads more metrics files.")
 
 
@@ -116,3 +128,40 @@ class ComparisonView(APIView):
         if query.get("as") == "csv":
             return build_csv_response(comparison)
         return Response(ComparisonSerializer(comparison).data)
+
+
+class ChangedFileSerializer(serializers.Serializer[ChangedFile]):
+    """A file that differs between two uploads, and that is no result of an earlier run."""
+
+    path = serializers.CharField()
+    change = serializers.CharField(help_text="added, changed or removed.")
+    is_code = serializers.BooleanField(help_text="Whether it is code or settings.")
+    patch = serializers.CharField(
+        help_text="The hunks of a unified diff; empty unless it is code in short text."
+    )
+
+
+class CodeDifferenceSerializer(serializers.Serializer[CodeDifference]):
+    """The files and the packages in which the second job differs from the first."""
+
+    files = ChangedFileSerializer(many=True, help_text="The first thousand, the code first.")
+    total = serializers.IntegerField(help_text="The number of all files that differ.")
+    packages_patch = serializers.CharField(
+        help_text="Hunks with the versions that differ, if both are known."
+    )
+
+
+class CodeDifferenceView(APIView):
+    """The difference between the code of two jobs. It needs the right to read the files of both."""
+
+    capability: ClassVar = EXEC
+
+    @extend_schema(
+        operation_id="code_difference",
+        parameters=[OpenApiParameter("run", str, many=True, required=True, description=f"Twice. {RUN_HELP}")],
+        responses=CodeDifferenceSerializer,
+    )
+    def get(self, request: Request) -> Response:
+        """Return how the code of the second job differs from that of the first."""
+        difference = compare_code(get_caller_identity(request), request.query_params.getlist("run"))
+        return Response(CodeDifferenceSerializer(difference).data)

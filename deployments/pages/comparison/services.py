@@ -12,6 +12,8 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.monitoring.code import COMMIT, UNCOMMITTED
 from deployments.monitoring.periods.selectors import sum_run_times
+from deployments.pages.comparison.code_marks import load_code_history
+from deployments.pages.comparison.rules.code import CodeHistory
 from deployments.pages.comparison.rules.goals import Goal
 from deployments.pages.comparison.rules.parameters import (
     drop_repeated_parameters,
@@ -86,7 +88,8 @@ def compare_runs(
 ) -> Comparison:
     """Return the table of the runs. So many of the first runs have their `curves`. Raise Refusal."""
     summaries = loader.load_summaries(selected.jobs)
-    is_reading = any(summary.is_reading for summary in summaries.values())
+    history = load_code_history(selected, loader.readable)
+    is_reading = history.is_reading or any(summary.is_reading for summary in summaries.values())
     columns, sort = list_metric_columns(summaries.values(), request.sort, request.goal)
     if request.sort and columns and not (sort or is_reading):
         raise build_unknown_metric_refusal(request.sort, columns)
@@ -94,20 +97,29 @@ def compare_runs(
     differences = drop_repeated_parameters(
         differences, {job.pk for job in selected.jobs if job.is_array_task}
     )
-    runs = rank_runs(_build_runs(selected, differences, summaries, columns), sort)
+    runs = rank_runs(_build_runs(selected, differences, summaries, columns, history), sort)
     curves_by_run = loader.load_curves([run.id for run in runs[:curves]])
     runs[:curves] = [replace(run, curves=curves_by_run[run.id]) for run in runs[:curves]]
 
     name_counts = Counter(run.name for run in runs)
+    labels = {run.id: run.name if name_counts[run.name] == 1 else run.id[:8] for run in runs}
     notes = merge_notes(
-        (
-            run.name if name_counts[run.name] == 1 else run.id[:8],
-            [*summaries[run.id].notes, *([] if run.id in differences else [VALUES_HIDDEN])],
-        )
-        for run in runs
+        (label, [*summaries[key].notes, *([] if key in differences else [VALUES_HIDDEN])])
+        for key, label in labels.items()
     )
+    notes_by_job = history.map_notes()
+    code_notes = merge_notes((label, notes_by_job.get(key, ())) for key, label in labels.items())
     parameters = list_parameter_names(differences)
-    return Comparison(runs, parameters, columns, sort, [*selected.notes, *notes], is_reading)
+    return Comparison(
+        runs,
+        parameters,
+        columns,
+        sort,
+        [*selected.notes, *notes],
+        is_reading,
+        history.find_newest_job(),
+        code_notes,
+    )
 
 
 def _build_runs(
@@ -115,9 +127,11 @@ def _build_runs(
     differences: Mapping[str, Mapping[str, str]],
     summaries: Mapping[str, RunSummary],
     columns: list[MetricColumn],
+    history: CodeHistory,
 ) -> list[ComparedRun]:
     durations = sum_run_times(list(summaries), timezone.now())
     goals = {column.name: column.goal for column in columns}
+    newest_job = history.find_newest_job()
     return [
         ComparedRun(
             id=job.pk,
@@ -131,6 +145,8 @@ def _build_runs(
             metrics={
                 name: pick_values(figures, goals[name]) for name, figures in summaries[job.pk].figures.items()
             },
+            code=history.get_mark(job.pk),
+            has_older_code=history.has_older_code(job.pk, newest_job),
         )
         for job, row in zip(selected.jobs, build_deployment_rows(selected.jobs), strict=True)
     ]

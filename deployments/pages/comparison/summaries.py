@@ -85,11 +85,13 @@ class SummaryLoader:
         self._reading_s = READING_S if may_wait else 0.0
         self._summaries: dict[str, RunSummary] = {}
         self._stored_versions: dict[str, int] = {}
+        # The ids of the loaded jobs whose files the person may read.
+        self.readable: set[str] = set()
 
     def load_summaries(self, jobs: Sequence[Deployment]) -> Mapping[str, RunSummary]:
         """Return the summary of each job by its id. The curves of stored ones are left to `load_curves`."""
         may_read_files = find_capability_refusal(self._identity, EXEC) is None
-        readable = {
+        self.readable = readable = {
             job.pk for job in jobs if may_read_files and not describe_access_denial(self._identity, job, EXEC)
         }
         self._summaries = {

@@ -10,8 +10,10 @@ from django.views.decorators.http import require_safe
 
 from capabilities.caller import get_caller_address, get_caller_identity
 from capabilities.rules.refusal import Refusal
+from deployments.access.exec.services import EXEC
 from deployments.lifecycle.array_selectors import arrays_visible_to
 from deployments.pages.comparison.charts import RUNS_DRAWN, build_charts, build_run_rows
+from deployments.pages.comparison.code_difference import compare_code
 from deployments.pages.comparison.rules.table import Comparison
 from deployments.pages.comparison.selectors import ARRAY_INFO, RUNS_MAX, SelectedRuns
 from deployments.pages.comparison.services import LIST, ComparisonRequest, build_csv_response, compare_runs
@@ -54,6 +56,26 @@ def comparison_page(request: HttpRequest) -> HttpResponse:
             "has_commits": any(run.commit for run in comparison.runs),
         },
     )
+
+
+@require_safe
+@login_required
+@never_cache
+def code_difference_page(request: HttpRequest) -> HttpResponse:
+    """Show how the code of the two runs that the query names differs."""
+    require_page_capabilities(request, EXEC)
+    template = "deployments/comparison/code.html"
+    try:
+        difference = compare_code(get_caller_identity(request), request.GET.getlist("run"))
+    except Refusal as refusal:
+        return render(request, template, {"refusal": refusal}, status=refusal.status)
+    context = {
+        "difference": difference,
+        "sides": [("from", difference.before), ("to", difference.after)],
+        "shown": [file for file in difference.files if file.patch],
+        "named": [file for file in difference.files if not file.patch],
+    }
+    return render(request, template, context)
 
 
 @require_safe

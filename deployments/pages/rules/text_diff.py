@@ -3,6 +3,7 @@
 import re
 from dataclasses import dataclass, field
 from difflib import SequenceMatcher
+from itertools import groupby
 from typing import Final
 
 from capabilities.rules.sequences import count_common_prefix
@@ -13,6 +14,7 @@ LINE_MAX: Final = 400
 # The time of a comparison grows with the square of the lines. A longer stretch counts as replaced as a whole.
 COMPARED_MAX: Final = 3_000
 SAME, GONE, NEW, SKIPPED = "same", "gone", "new", "skipped"
+SIGNS: Final = {SAME: " ", GONE: "-", NEW: "+"}
 WORDS: Final = re.compile(r"[\w.${}-]+|.", re.DOTALL)
 
 
@@ -93,6 +95,18 @@ def compute_text_difference(before: str, after: str) -> TextDifference:
         sum(change.end - change.start for change in hunks),
     )
     return TextDifference(rows[:ROWS_MAX], added, removed, len(rows) > ROWS_MAX)
+
+
+def format_unified_hunks(difference: TextDifference) -> str:
+    """Return the rows as `diff -u` prints them below the names of the files."""
+    lines = []
+    for is_skipped, group in groupby(difference.rows, key=lambda row: row.kind == SKIPPED):
+        if not is_skipped:
+            rows = list(group)
+            old, new = [row.before for row in rows if row.before], [row.after for row in rows if row.after]
+            lines.append(f"@@ -{min(old, default=0)},{len(old)} +{min(new, default=0)},{len(new)} @@")
+            lines += (SIGNS[row.kind] + row.text for row in rows)
+    return "\n".join([*lines, *(["… and more lines"] if difference.cut else [])])
 
 
 def merge_three_way(base: str, ours: str, theirs: str) -> str | None:

@@ -33,6 +33,7 @@ from deployments.placement.bids.services.predecessors import (
 )
 from deployments.placement.services.neighbours import Neighbours, PlacedInstance
 from deployments.rules import states
+from deployments.rules.pins import dump_pins
 from deployments.rules.ports import close_ports
 from deployments.rules.runtime import compute_runtime_limits
 from deployments.rules.states import Desired, Resume
@@ -40,6 +41,7 @@ from deployments.spec.ensemble.graph import compute_start_levels
 from deployments.spec.ensemble.manifest import format_allocation_id
 from deployments.spec.ensemble.model import COMPLETED, Ensemble, NodeSpec
 from deployments.spec.formats.answers import GivenPort
+from deployments.storage.code.uploads import find_uploaded_pins
 from node.allowance.rules import PUBLIC_PORTS
 from node.allowance.services import load_allowance_names
 from node.machine.rules.hardware import UsageDocument
@@ -126,6 +128,8 @@ def commit_placement(
                 row.pins = (
                     JobShell.objects.filter(deployment=deployment).values_list("job__pins", flat=True).first()
                 )
+            if spec.workload.python and not (row.pins or deployment.site):
+                row.pins = dump_pins(find_uploaded_pins(deployment.owner, spec.workload))
             if name in priced:
                 row.contract, row.tariff = priced[name][0], priced[name][1].document()
             if grant:

@@ -288,6 +288,11 @@ def parse_mtime_ns(time: str) -> int:
     return min(int(seconds), 2**33) * NS + int(rest.ljust(9, "0"))
 
 
+def is_same_mtime(first: str, second: str) -> bool:
+    """Say whether two times may be the same. Archives and listings round them to seconds."""
+    return abs(parse_mtime_ns(first or "0") - parse_mtime_ns(second or "0")) < NS
+
+
 def is_digest(text: object) -> bool:
     """Say whether `text` is a digest: 64 hex digits in lower case."""
     return isinstance(text, str) and DIGEST.fullmatch(text) is not None

@@ -11,6 +11,8 @@ from typing import Final
 
 # The pins reach the installer in one variable, which Linux limits to 128 KiB.
 PINS_MAX_CHARACTERS: Final = 64_000
+# The packages that belong to one build of PyTorch, and change with it.
+BUILD_LIBRARY: Final = re.compile(r"nvidia-.*|cuda-.*|.*triton.*")
 _WORD: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._+!-]*")
 
 

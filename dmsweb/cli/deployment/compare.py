@@ -7,6 +7,7 @@ from pathlib import Path
 
 import click
 
+from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.monitoring.curves.rules.numbers import format_value
 from dmsweb.cli.common.listing import GAP
@@ -14,6 +15,7 @@ from dmsweb.cli.common.output import Output, build_table
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.client import answers
 from dmsweb.client.comparison import Comparison, Goal, fetch_comparison
+from dmsweb.client.job_code import format_code_difference
 from node.pages.rules.formats import format_time_span
 
 CELL_MAX_CHARS = 32
@@ -38,6 +40,11 @@ Column = list[str]
 )
 @click.option("--csv", "as_csv", is_flag=True, help="Print the table as CSV.")
 @click.option(
+    "--diff",
+    is_flag=True,
+    help="Print how the code and the packages of two runs differ. RUN@N is an earlier version of a continued job.",
+)
+@click.option(
     "--download",
     type=click.Path(file_okay=False, path_type=Path),
     default=None,
@@ -45,18 +52,30 @@ Column = list[str]
     help="Download the results of the best run into this folder.",
 )
 def compare(
-    session: Session, runs: tuple[str, ...], sort: str, goal: Goal | None, as_csv: bool, download: Path | None
+    session: Session,
+    runs: tuple[str, ...],
+    sort: str,
+    goal: Goal | None,
+    as_csv: bool,
+    diff: bool,
+    download: Path | None,
 ) -> None:
     """Print the table to stdout, and the notes and the address of the page to stderr."""
     if as_csv and session.json:
         raise click.UsageError("--csv and --json exclude each other")
+    if diff:
+        if len(runs) != 2 or sort or goal or as_csv or download:
+            raise click.UsageError("--diff takes two runs, and no other option")
+        difference = session.get("/code/difference/", run=runs)
+        session.show(difference, format_code_difference(difference) or "both have run the same code")
+        return
     comparison = fetch_comparison(session, runs, sort=sort, goal=goal)
     if as_csv:
         session.output.print_line(comparison.to_csv().replace("\r\n", "\n").removesuffix("\n"))
     else:
         session.show(comparison.document, lambda out: _print_table(out, comparison.document))
     if not session.json:
-        for note in comparison.document["notes"]:
+        for note in (*comparison.document["notes"], *_list_diff_hints(comparison.document)):
             session.output.log(note)
     if download:
         _download_best(session, comparison, download)
@@ -102,6 +121,15 @@ def _iter_columns(comparison: answers.Comparison) -> Iterator[Column]:
         *("" if (time := run["duration_s"]) is None else format_time_span(time) for run in runs),
     ]
     yield ["commit", *(run["commit"][:7] + " with changes" * run["has_changes"] for run in runs)]
+    if any(run.get("has_older_code") for run in runs):  # a site of release 0.7 has no marks
+        yield ["code", *(run["code"] + " (older)" * run["has_older_code"] for run in runs)]
+
+
+def _list_diff_hints(comparison: answers.Comparison) -> list[str]:
+    """Return the command for the difference between the best run with older code and the newest run."""
+    newest = comparison.get("newest_code_run")
+    older = [run["id"] for run in comparison["runs"] if run.get("has_older_code") and run["id"] != newest]
+    return [f"the difference: {DMS} compare --diff {key[:8]} {newest[:8]}" for key in older[:1]]
 
 
 def _format_figure(value: float | None, otherwise: str) -> str:
@@ -122,7 +150,8 @@ def _describe_best(comparison: answers.Comparison) -> str:
     sort = comparison["sort"]
     if sort and comparison["best"]:
         run = comparison["runs"][0]
-        return f"best: {run['name']} ({run['id'][:8]}), with the {sort['goal']} {sort['name']}"
+        caveat = ", but its code has changed since" if run.get("has_older_code") else ""
+        return f"best: {run['name']} ({run['id'][:8]}), with the {sort['goal']} {sort['name']}{caveat}"
     if not comparison["metrics"]:
         return "no run has metrics yet"
     if sort is None:

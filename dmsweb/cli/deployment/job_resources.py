@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 
+from capabilities.rules.product import DMS
 from deployments.monitoring.code import JobCode
 from deployments.spec.python.pins import Pins
 from dmsweb.cli.common.output import Output, build_table
@@ -12,9 +13,9 @@ from node.pages.rules.formats import format_count, format_relative_time
 
 
 def print_job_code(
-    out: Output, metadata: Mapping[str, str], allocations: Sequence[answers.Allocation]
+    out: Output, job_id: str, metadata: Mapping[str, str], allocations: Sequence[answers.Allocation]
 ) -> None:
-    """Print the commit of a script's project, and the versions of its packages."""
+    """Print the commit of a script's project, the versions of its packages, and the command that fetches both."""
     pins = next(filter(None, (allocation.get("pins") for allocation in allocations)), None)
     if (code := JobCode.find(metadata, Pins(**pins) if pins else None)) is None:
         return
@@ -23,6 +24,7 @@ def print_job_code(
     if code.pins:
         packages = ", ".join(f"{name} {version}" for name, version in code.pins.versions.items())
         out.print_line(f"Python {code.pins.python} with {packages or 'no packages'}")
+    out.print_line(f"to reproduce it: {DMS} deployments cp --code {job_id[:8]} FOLDER")
 
 
 def print_job_results(out: Output, results: answers.ResultsSummary | None) -> None:

@@ -237,7 +237,7 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
                 frees = f"{DMS} delete {document['id'][:8]} frees them once the deployment has ended"
                 name = _format_service_name(allocation)
                 out.print_line(f"{name}: its container keeps {format_byte_size(size)} of files; {frees}")
-        print_job_code(out, document.get("metadata", {}), document["allocations"])
+        print_job_code(out, document["id"], document.get("metadata", {}), document["allocations"])
         print_job_results(out, document.get("results"))
         print_job_use(out, document.get("use"))
         print_metrics(out, document.get("metrics"))

@@ -4,6 +4,7 @@ import os
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
+from dataclasses import asdict
 from pathlib import Path
 from typing import IO, cast
 
@@ -38,6 +39,7 @@ from dmsweb.client.files.selection.complete import require_no_withheld_credentia
 from dmsweb.client.files.selection.named_paths import require_included_paths
 from dmsweb.client.history.results import Producer
 from dmsweb.client.instances import choose_instance, fetch_instances
+from dmsweb.client.job_code import fetch_code
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 from dmsweb.client.retry import retry_while_unreachable
 from node.machine.rules.quantities import format_mebibytes
@@ -55,7 +57,8 @@ FROM_SERVICE = UnpackOptions(bars_link=describe_link_escape, spares_disk=True)
 @cli_command(
     "cp",
     help="Copy files from or to an allocation: [OWNER/]NAME[/ALLOCATION]:/path on one side, a path of this "
-    "machine on the other. `-` is a tar archive on stdin or stdout. DIR/. copies what is in DIR.",
+    "machine on the other. `-` is a tar archive on stdin or stdout. DIR/. copies what is in DIR. "
+    "With --code, fetch all that reproduces a job.",
 )
 @click.argument("source")
 @click.argument("target")
@@ -64,15 +67,28 @@ FROM_SERVICE = UnpackOptions(bars_link=describe_link_escape, spares_disk=True)
     type=click.IntRange(min=1),
     help="Copy from the results of this earlier attempt of a job, such as before a start that began empty.",
 )
+@click.option(
+    "--code",
+    "is_code",
+    is_flag=True,
+    help="Copy the code and the package versions of the job SOURCE into the new folder TARGET, and print the command "
+    "that repeats it. JOB@N is an earlier version of a continued job.",
+)
 @include_option
-def copy(session: Session, source: str, target: str, attempt: int | None, include: tuple[str, ...]) -> None:
+def copy(
+    session: Session, source: str, target: str, attempt: int | None, is_code: bool, include: tuple[str, ...]
+) -> None:
     """Choose the direction, and run the copy. Exit with 1 if something was left out."""
+    if is_code:
+        if attempt or include or target == STREAM:
+            raise click.UsageError("--code takes a job and a folder, and no other option")
+        _copy_code(session, source, Path(target))
+        return
     remote_source, remote_target = _parse_remote_path(source), _parse_remote_path(target)
     if (remote_source is None) == (remote_target is None):
         detail = "one side must be NAME:/path, and the other a path of this machine"
-        raise Refusal(
-            "invalid_request", detail, hint="a path of this machine with a colon begins with ./ or /"
-        )
+        hint = "a path of this machine with a colon begins with ./ or /; --code copies a whole job's code"
+        raise Refusal("invalid_request", detail, hint=hint)
     if attempt and (remote_source is None or target == STREAM):
         raise click.UsageError("--attempt copies from NAME:/path to a path of this machine")
     try:
@@ -87,6 +103,18 @@ def copy(session: Session, source: str, target: str, attempt: int | None, includ
         error_code = error.code if isinstance(error, FileOperationError) else "copy_failed"
         raise Refusal(error_code, str(error)) from None
     session.exit(code)
+
+
+def _copy_code(session: Session, key: str, folder: Path) -> None:
+    """Print the command of `run` alone to stdout, so that a script can use it."""
+    code = fetch_code(session, key, folder)
+    for note in code.notes:
+        session.output.log(note)
+    if not session.json:
+        session.output.log(f"copied the code to {folder}; to repeat the job:")
+    session.show(asdict(code) | {"folder": str(folder)}, code.dms_command)
+    if code.uv_command and not session.json:
+        session.output.log(f"or on this computer: {code.uv_command}")
 
 
 RemotePath = tuple[str, str]
@@ -169,7 +197,7 @@ def _download_attempt(session: Session, name: str, path: str, target: str, attem
     service = service or (with_results[0] if len(with_results) == 1 else "")
     if (job := choose_instance(fetch_instances(session, deployment["id"]), service)) is None:
         raise Refusal("no_results", f"{key} has never run", status=409)
-    query = {"path": normalize_from_root(path), "attempt": str(attempt)}
+    query = {"path": normalize_from_root(path), "attempt": str(attempt), "uploaded": "true"}
     with closing(RemoteManifest.fetch(session, job["id"], query)) as manifest:
         record = fetch_results_record(session, job["id"], attempt)
         return _copy_manifest(manifest, session, job, record, _resolve_target(path, target), target)
@@ -183,7 +211,7 @@ def _download_stored(session: Session, job: answers.Allocation, path: str, targe
     record = AttemptResults() if notice else fetch_results_record(session, job["id"])
     if record.resolve_retained_path(path):
         return None
-    query = {"path": normalize_from_root(path), "copy": str(bool(notice)).lower()}
+    query = {"path": normalize_from_root(path), "copy": str(bool(notice)).lower(), "uploaded": "true"}
     try:
         manifest = RemoteManifest.fetch(session, job["id"], query)
     except Refusal as refusal:

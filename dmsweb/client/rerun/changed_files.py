@@ -1,4 +1,4 @@
-"""Compares the upload of a job with the folder from which `run` has sent it."""
+"""Compares the upload of a job with the folder from which `run` has sent it, and with its next upload."""
 
 import os
 from collections.abc import Iterator
@@ -7,14 +7,42 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import unquote_to_bytes
 
+from capabilities.rules.refusal import Refusal
 from deployments.spec.ensemble.job_defaults import RUN_FOLDER, SINGLE_JOB_NAME
 from deployments.spec.formats.bundle import compute_chunk_digest
+from deployments.spec.formats.code_files import EarlierResultPaths
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, format_mtime
 from dmsweb.client import answers
+from dmsweb.client.files.selection.upload import SelectedUpload
+from dmsweb.client.history.database import open_history
+from dmsweb.client.history.results import ResultHistory
 from dmsweb.client.session import SiteSession
 from dmsweb.client.single_task import FOLDER
+from workers.storage.browse.tree import format_file_name
 
 PAGE_SIZE: Final = 5000
+NAMED_MAX: Final = 5
+
+
+def describe_earlier_results(session: SiteSession, upload: SelectedUpload) -> dict[str, str]:
+    """Return the `metadata` by which the site knows that some uploaded files are no change of the code."""
+    if not (paths := set(upload.earlier_results) - set(upload.options.required)):
+        return {}
+    with open_history(session.home) as history:
+        results = ResultHistory(history).load(upload.folder.resolve())
+    unedited = {path for path in paths & results.keys() if results[path].is_expendable(upload.folder / path)}
+    return EarlierResultPaths.collect(upload.selection.sent, unedited).build_metadata()
+
+
+def describe_changes_since(session: SiteSession, job_id: str, version: int) -> str:
+    """Return the files in which a job's upload differs from that of an earlier version; empty if that is unknown."""
+    try:
+        difference = session.get("/code/difference/", run=[f"{job_id}@{version}", job_id])
+    except Refusal:  # the job runs already, and a site of release 0.7 cannot tell
+        return ""
+    names = [format_file_name(file["path"]) for file in difference["files"][:NAMED_MAX]]
+    more = f" and {unnamed:,} more" if (unnamed := difference["total"] - len(names)) else ""
+    return f"changed: {', '.join(names)}{more}" if names else "no file has changed"
 
 
 def iter_changed_files(session: SiteSession, job: answers.DeploymentDetail) -> Iterator[str]:

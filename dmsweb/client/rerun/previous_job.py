@@ -18,6 +18,7 @@ from deployments.spec.ensemble.job_defaults import RUN_COMMAND, RUN_FOLDER
 from dmsweb.client import answers
 from dmsweb.client.instances import build_log_path, fetch_instances
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden
+from dmsweb.client.rerun.changed_files import describe_changes_since
 from dmsweb.client.script.lender import Lender
 from dmsweb.client.session import SiteSession
 from dmsweb.client.single_task import SingleTask
@@ -103,6 +104,8 @@ class PreviousJob:
         session.output.log(
             f"continuing {self.name} ({short_id}) with the results that it has; --no-resume starts over"
         )
+        if changes := describe_changes_since(session, self.id, self.version):
+            session.output.log(changes)
 
 
 def find_job_to_continue(

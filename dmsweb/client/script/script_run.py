@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path, PurePosixPath
 
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.variables import drop_variables, parse_variables
 from deployments.monitoring.code import COMMIT, UNCOMMITTED
 from deployments.spec.ensemble.job_defaults import derive_job_name
 from deployments.spec.ensemble.workload.python import PythonEnvironment
@@ -163,8 +164,11 @@ class ScriptRun:
         # The shell may have come here through a link, and settings files then have its spelling.
         logical = Path(os.environ.get("PWD", "/"))
         paths += (str(above) for above in (logical, *logical.parents) if above.resolve() == self.folder)
-        variable = f"{LOCAL_PATH_VARIABLE}={encode_local_paths(dict.fromkeys(paths))}"
-        return replace(task, environment=[*task.environment, variable])
+        # The repetition of a job also brings the paths that its first run had.
+        earlier = parse_variables(task.environment).get(LOCAL_PATH_VARIABLE)
+        value = ":".join(filter(None, (encode_local_paths(dict.fromkeys(paths)), earlier)))
+        environment = drop_variables(task.environment, [LOCAL_PATH_VARIABLE])
+        return replace(task, environment=[*environment, f"{LOCAL_PATH_VARIABLE}={value}"])
 
     def complete_upload_options(self, options: UploadOptions) -> UploadOptions:
         """Return the options with the files that always travel."""

@@ -176,6 +176,7 @@ V: api/v1/reservations/(?P<allocation_id>[/]+)/ api/v1/tokens/
 V: POST:deployments/new/summary/ deployments/new/apps/ deployments/new/apps/<str:catalogue>/<str:name>
 TEAM_V: deployments/arrays/<array:array>/ deployments/arrays/<array:array>/best/
 V: deployments/compare/ api/v1/comparison/
+D: deployments/compare/code/ api/v1/code/ api/v1/code/archive/ api/v1/code/difference/
 TEAM_D: deployments/arrays/<array:array>/results/ POST:deployments/arrays/<array:array>/cancel/
 TEAM_D: POST:deployments/arrays/<array:array>/retry/ POST:deployments/arrays/<array:array>/delete/
 A: POST:deployments/arrays/<array:array>/rerun/

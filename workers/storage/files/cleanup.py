@@ -5,12 +5,14 @@ import time
 from django.conf import settings
 
 from capabilities.config.numbers import NUMBERS
+from deployments.storage.code.uploads import list_job_upload_digests
 from deployments.storage.files.services import list_file_digests_in_use, list_rollback_file_digests
 from node.selectors import local_node
 from node.storage.rules import UPLOADS
 from node.storage.selectors import is_storage_in_use, list_stored_groups
 from workers.images.maintenance import compute_disk_shortfall
 from workers.storage.cache.results import ResultsCache
+from workers.storage.files.job_code import protect_job_code
 from workers.storage.files.store import BundleStore, list_store_folders
 from workers.storage.site.chunks import get_group_cache_folder
 
@@ -28,12 +30,14 @@ def clean_file_stores_if_due() -> None:
         folders.update(map(get_group_cache_folder, list_stored_groups(UPLOADS)))
     if folders:
         used, kept = list_file_digests_in_use(), list_rollback_file_digests()
+        job_uploads = list_job_upload_digests()
         for store in map(BundleStore, folders):
+            code = protect_job_code(store, job_uploads)
             store.discard_transient_bundles(used | kept, time.time() - NUMBERS.files_clean_s)
-            store.clean(used | kept, NUMBERS.files_kept_s)
+            store.clean(used | kept | code, NUMBERS.files_kept_s)
             ResultsCache.beside(store).drop_unused(store)
             if kept - used and _is_short_of_space(store):
-                store.clean(used, NUMBERS.files_kept_s)
+                store.clean(used | code, NUMBERS.files_kept_s)
 
 
 def _is_short_of_space(store: BundleStore) -> bool:

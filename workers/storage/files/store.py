@@ -285,6 +285,11 @@ class BundleStore:
         self._write_index(digest, names, stored, uploads=uploads)
         return bundle
 
+    def commit_selection(self, name: str, digest: str, entries: Iterable[BundleEntry]) -> None:
+        """Keep the list of a bundle and the content of some entries under another name, which may outlast it."""
+        chunks = {digest, *self.read_bundle(digest).list, *(chunk for chunk, _ in iter_chunk_sizes(entries))}
+        self._write_index(name, set(map(bytes.fromhex, chunks)), self.site_storage, uploads=True)
+
     def _write_index(
         self, digest: str, names: set[bytes], stored: StoredChunks | None, *, uploads: bool
     ) -> None:

@@ -4,6 +4,7 @@ import json
 import os
 import posixpath
 from collections.abc import Generator, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -16,6 +17,7 @@ from deployments.models import Allocation
 from deployments.rules.states import ALLOCATION_TERMINAL
 from deployments.spec.formats.archives import coalesce_chunks
 from deployments.spec.formats.entries import FILE, FOLDER, LINK, NS, BundleEntry, parse_mtime_ns
+from deployments.storage.results.job_folder import JobFolderReader
 from deployments.storage.results.reader import ResultsReader
 from node.pages.rules.formats import format_time_span
 from node.pages.rules.local_time import format_local_time
@@ -58,6 +60,7 @@ def _run_action(
         raise FileOperationError("ended", "the service has ended, so its files can only be read")
     path, numbers = words[0], [int(word) for word in words[1:]]
     try:
+        reader = _choose_reader(reader, action, path)
         name = reader.resolve(path)
     except Refusal as refusal:
         if refusal.code != "no_results":
@@ -83,6 +86,17 @@ def _run_action(
         )
         facts |= {"total": len(children), "entries": children[first : first + limit]}
     return facts, ()
+
+
+def _choose_reader(results: ResultsReader, action: str, path: str) -> ResultsReader:
+    """Return the reader that also has the job's upload, unless the results are all that is asked for."""
+    with suppress(Refusal):
+        name = results.resolve(path)
+        # "Download results" packs the places themselves.
+        is_all = action == "pack" and f"/{os.fsdecode(name)}" in results.version.places
+        if is_all or results.entries[name].type == FILE:
+            return results
+    return JobFolderReader(results)
 
 
 def _describe_entry(entry: BundleEntry, default_time: str) -> FileFacts:

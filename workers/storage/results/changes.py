@@ -10,8 +10,9 @@ from typing import Self
 from django.conf import settings
 
 from deployments.models import Allocation
+from deployments.monitoring.curves.rules.files import detect_file_format
 from deployments.spec.formats.bundle import compute_chunk_digest
-from deployments.spec.formats.entries import FOLDER, ROOT, BundleEntry
+from deployments.spec.formats.entries import FILE, FOLDER, ROOT, BundleEntry, is_same_mtime
 from deployments.spec.formats.results import GENERATED_FOLDERS
 from workers.storage.files.store import BundleStore, MissingChunkError
 
@@ -72,7 +73,12 @@ class ChangeFilter:
 
     def is_unchanged(self, path: bytes, entry: BundleEntry) -> bool:
         """Return whether an entry is as it was uploaded. The folder itself always counts as a change."""
-        return path != ROOT and self.fingerprint_upload(path) == fingerprint_entry(entry)
+        if path == ROOT or self.fingerprint_upload(path) != fingerprint_entry(entry):
+            return False
+        # A repeated run writes the same metrics again, and they are its curves.
+        given_at = self.uploaded[path].modified
+        is_rewritten = entry.type == FILE and given_at and not is_same_mtime(given_at, entry.modified)
+        return not (is_rewritten and detect_file_format(os.fsdecode(path)))
 
     def fingerprint_upload(self, path: bytes) -> str:
         """Return the fingerprint of the uploaded entry at a path; empty if there is none."""

@@ -16,6 +16,7 @@ from deployments.models import Allocation, ResultsVersion
 from deployments.spec.formats.bundle import FILES_VOLUME, iter_chunk_sizes
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, SIZE_MAX, BundleEntry
 from deployments.spec.formats.results import PATHS_FILE
+from deployments.storage.code.uploads import list_job_upload_digests
 from deployments.storage.files.services import list_file_digests_in_use, list_rollback_file_digests
 from deployments.storage.results.reader import ResultsReader
 from node.models import Volume
@@ -24,6 +25,7 @@ from node.workers.locks import hold_file_lock, try_lock_file
 from workers.storage.browse.flush import flush_folder
 from workers.storage.browse.tree import sync_file_system
 from workers.storage.cache.results import ResultsCache
+from workers.storage.files.job_code import protect_job_code
 from workers.storage.files.store import BundleStore
 
 # Twice the default of `results_max_count`. A lower limit must not make stored versions unreadable.
@@ -115,12 +117,13 @@ class ResultsStore(BundleStore):
                 self._schedule_measurement()
 
     def clear_uploads(self) -> bool:
-        """Delete all that is neither a result nor needed by a deployment. Return False while results are written."""
+        """Delete all that is no result, no code of a job, and not in use. Return False while results are written."""
         with self._lock_unless_written() as is_idle:
             if is_idle:
                 # A new version gets its row a moment after its files.
                 results = filter(self.read_transient_time, self.list_bundle_digests())
-                self.clean({*list_file_digests_in_use(), *results}, 0)
+                code = protect_job_code(self, list_job_upload_digests())
+                self.clean({*list_file_digests_in_use(), *results, *code}, 0)
                 self._schedule_measurement()
             return is_idle
 

@@ -7,7 +7,7 @@ from datetime import datetime
 from fnmatch import fnmatchcase
 from typing import Final, Literal
 
-from deployments.monitoring.results.listing import ResultsListing
+from deployments.monitoring.results.listing import GivenContent, ResultsListing
 
 FileFormat = Literal["csv", "jsonl", "results", "trainer", "events"]
 # By the patterns of their names in lower case.
@@ -36,6 +36,7 @@ class MetricsFile:
     format: FileFormat
     size_bytes: int
     changed_at: datetime
+    given: GivenContent | None = None
 
     @property
     def revision(self) -> str:
@@ -65,16 +66,21 @@ class MetricsFile:
         return (int(version[1]) if version else -1, *numbers[:1], self.changed_at.timestamp(), *numbers[1:])
 
 
+def detect_file_format(path: str) -> FileFormat | None:
+    """Return the format of a metrics file; None for any other file."""
+    name = posixpath.basename(path).lower()
+    return next((kind for pattern, kind in FILE_FORMATS.items() if fnmatchcase(name, pattern)), None)
+
+
 def find_metrics_files(listing: ResultsListing) -> list[MetricsFile]:
     """Return the metrics files, the newest first.
 
     Each state of a Trainer has its whole history. So only the newest counts, or the one before if that is half written.
     """
     files = [
-        MetricsFile(file.path, file.name, file_format, file.size_bytes, file.changed_at)
+        MetricsFile(file.path, file.name, file_format, file.size_bytes, file.changed_at, file.given)
         for file in listing.files
-        for pattern, file_format in FILE_FORMATS.items()
-        if fnmatchcase(file.base_name.lower(), pattern)
+        if (file_format := detect_file_format(file.path))
     ]
     states: dict[str, list[MetricsFile]] = {}
     newest = []

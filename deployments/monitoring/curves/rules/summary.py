@@ -12,11 +12,12 @@ from deployments.monitoring.curves.rules.files import FileFormat
 from deployments.monitoring.curves.rules.records import CsvParser, UnreadableLineError, parse_json_line
 from deployments.monitoring.curves.rules.table import SeriesTable
 from deployments.monitoring.curves.rules.trainer_state import HistoryParser
+from deployments.monitoring.results.listing import GIVEN_END_BYTES, GivenContent
 lazy from deployments.monitoring.curves.rules.events import parse_events
 
 LINE_MAX_BYTES: Final = 64 << 10
 # Each read repeats so many bytes. If they have changed, the file was rewritten, as Lightning does for a new column.
-OVERLAP_BYTES: Final = 1_024
+OVERLAP_BYTES: Final = GIVEN_END_BYTES
 
 
 @dataclass(slots=True)
@@ -66,9 +67,15 @@ class FileSummary:
         """Say whether a block that was read at `read_from` is from the file that this summary describes."""
         return self.overlap_checksum in (None, zlib.crc32(block[: self.offset - self.read_from]))
 
-    def add_block(self, block: bytes) -> None:
-        """Add the whole records of a block that was read at `read_from`."""
+    def add_block(self, block: bytes, given: GivenContent | None = None) -> None:
+        """Add the whole records of a block that was read at `read_from`. The file may begin with `given` content."""
         start = self.read_from
+        if given and self.format != "trainer" and self.offset < given.size_bytes <= start + len(block):
+            earlier = block[: given.size_bytes - start]
+            if zlib.crc32(earlier[-GIVEN_END_BYTES:]) == given.end_checksum:
+                self.add_block(earlier)
+                self.table.is_of_earlier_run = True
+                block, start = block[self.read_from - start :], self.read_from
         new_bytes = block[self.offset - start :]
         if self.format == "events":
             length = self._add_events(new_bytes)

@@ -1,5 +1,6 @@
 """Sorts the records of one file into series, each over the best axis that really counts up."""
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -62,6 +63,8 @@ class SeriesTable:
     rows: int = 0
     unreadable_values: int = 0
     has_more_curves: bool = False
+    # The rows so far were in the file when the job got it. The next row tells whether the job continues them.
+    is_of_earlier_run: bool = False
 
     def start_again(self) -> SeriesTable:
         """Return an empty table that knows what this one has learned."""
@@ -100,6 +103,8 @@ class SeriesTable:
             for axis, column in roles.axes
             if (position := _read_position(record[column])) is not None
         }
+        if values and self.is_of_earlier_run:
+            self._drop_earlier_run(positions, values)
         if values and "step" in positions and len(positions) > 1:
             self._add_up_steps(positions, list(values))
         positions["row"] = float(self.rows)
@@ -109,6 +114,13 @@ class SeriesTable:
                 if axis not in rejected:
                     self._add_value(name, axis, position, value)
                     break
+
+    def _drop_earlier_run(self, positions: dict[Axis, float], names: Iterable[str]) -> None:
+        """Keep the rows of an earlier run only if the job's first row lies after their start, as after a resume."""
+        self.is_of_earlier_run = False
+        earlier = filter(None, map(self.series.get, names))
+        if not any(positions.get(series.axis, series.start) > series.start for series in earlier):
+            self.series, self.counters, self.rows = {}, {}, 1
 
     def add_scalars(self, tag: str, steps: list[int], values: list[float]) -> None:
         """Add the values that an event file has for one tag."""

@@ -14,13 +14,14 @@ from deployments.pages.comparison.rules.goals import split_name_words
 from deployments.spec.ensemble.job_defaults import UNBUFFERED
 from deployments.spec.ensemble.redaction import HIDDEN
 from deployments.spec.ensemble.workload.model import Workload
+from deployments.spec.python.local_path import LOCAL_PATH_VARIABLE
 
 OPTION: Final = re.compile(r"--?([A-Za-z][\w.-]*)(?:=(.*))?", re.DOTALL)
 # Hydra and Ultralytics take `lr=0.1`.
 ASSIGNMENT: Final = re.compile(r"\+{0,2}([A-Za-z_][\w./@-]*)=(.*)", re.DOTALL)
 SHELLS: Final = frozenset({"sh", "bash"})
 FLAG_VALUE: Final = "true"
-SITE_VARIABLES: Final = frozenset({INDEX, COUNT, UNBUFFERED})
+SITE_VARIABLES: Final = frozenset({INDEX, COUNT, UNBUFFERED, LOCAL_PATH_VARIABLE})
 # Only the last word of a name counts for these, because max_tokens and pad_token_id are no secrets.
 SECRET_ENDINGS: Final = ("token", "key", "pass", "pwd", "auth", "credential", "credentials")
 SECRET_PARTS: Final = ("secret", "password", "passwd", "passphrase")

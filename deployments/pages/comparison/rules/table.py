@@ -43,6 +43,9 @@ class ComparedRun:
     has_changes: bool
     parameters: Mapping[str, str]
     metrics: Mapping[str, MetricValues]
+    # The mark of its code, which is empty if that is not known.
+    code: str = ""
+    has_older_code: bool = False
     curves: Mapping[str, RunCurve] = field(default_factory=dict)
 
     @property
@@ -61,6 +64,20 @@ class Comparison:
     sort: MetricColumn | None
     notes: list[str]
     is_reading: bool
+    # The id of the run that has got its code last; empty if no code is known.
+    newest_code_run: str = ""
+    # The sentences about different code, which stay true however long the runs take.
+    code_notes: list[str] = field(default_factory=list)
+
+    @property
+    def all_notes(self) -> list[str]:
+        """The sentences about the code, and about what was left out."""
+        return [*self.code_notes, *self.notes]
+
+    @property
+    def has_different_code(self) -> bool:
+        """Whether any run has other code than the newest."""
+        return any(run.has_older_code for run in self.runs)
 
     @property
     def best(self) -> ComparedRun | None:
@@ -141,6 +158,7 @@ def iter_csv_rows(comparison: Comparison) -> Iterator[dict[str, object]]:
             tail[f"{column.name}.last"] = values and ("NaN" if values.last is None else values.last)
             if column.goal:
                 tail[f"{column.name}.best"] = values and values.best
+        tail["code"] = run.code  # the last column, because programs may count the others
         parameters = {
             f"parameter.{name}" if name in head or name in tail else name: run.parameters.get(name)
             for name in comparison.parameters

@@ -22,6 +22,7 @@ from deployments.storage.results.incremental.services import (
     record_fetched_paths,
     require_version,
 )
+from deployments.storage.results.job_folder import JobFolderReader
 from deployments.storage.results.views import (
     build_checked_stream,
     require_attempt_results,
@@ -54,6 +55,9 @@ class ManifestQuerySerializer(serializers.Serializer[None]):
     )
     deleted = serializers.BooleanField(
         default=False, help_text="After the header, also list the uploaded paths that the job has deleted."
+    )
+    uploaded = serializers.BooleanField(
+        default=False, help_text="Also the uploaded files that the job has neither changed nor deleted."
     )
 
 
@@ -112,6 +116,8 @@ class IncrementalResultsMixin:
         else:
             wait_for_recent_results(allocation)
             reader = require_final_results(allocation)
+        if query["uploaded"]:
+            reader = JobFolderReader(reader)
         top = resolve_results_path(reader, query["path"])
         lines = iter_manifest_lines(reader, top, with_deletions=query["deleted"])
         return build_checked_stream(allocation, get_caller_identity(request), lines, "application/x-ndjson")
@@ -124,9 +130,10 @@ class IncrementalResultsMixin:
         """Download chunks of one version of the results. Before each is its length in four bytes, the highest first."""
         allocation = self.get_readable_allocation(request)
         query = _validate(ChunksQuerySerializer(data=request.query_params))
-        store, digests = require_version(allocation, query["version"]).store, query["chunks"].split(",")
+        folder = JobFolderReader(require_version(allocation, query["version"]))
+        store, digests = folder.store, query["chunks"].split(",")
         for digest in digests:  # the store has the chunks of all that its owner has sent or got
-            if not store.is_chunk_in_bundle(query["version"], digest):
+            if not folder.has_chunk(digest):
                 raise Refusal(
                     "not_found", f"the chunk {digest[:16]} does not belong to these results", status=404
                 )

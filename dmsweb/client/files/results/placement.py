@@ -257,10 +257,10 @@ class ResultsPlacer:
 
     def _place_file(self, file: _Arrival) -> None:
         place: str | Path | None = file.place
-        overlap = Overlap.NONE
+        overlap, is_uploaded_code = Overlap.NONE, self._is_uploaded_code(file)
         if os.path.lexists(file.place):
             place = self._choose_place_for_occupied(file)
-        elif self._is_planted_code(file):
+        elif not is_uploaded_code and self._is_planted_code(file):
             place = self._divert(Path(file.place), self.report.beside)
         if place is None:
             return
@@ -272,7 +272,8 @@ class ResultsPlacer:
             if not (result and result.is_expendable(place) and _begins_with(file.staged, place)):
                 self._move_aside(Path(place))
         move_path(file.staged, place)
-        self._history.record(place, self._origin.producer, overlap)
+        if not is_uploaded_code:
+            self._history.record(place, self._origin.producer, overlap)
         if file.output_folder:
             self._written_output_folders.add(file.output_folder)
 
@@ -317,6 +318,12 @@ class ResultsPlacer:
 
     def _is_local_credential(self, place: str) -> bool:
         return file_kinds.contains_credential(place) and not self._history.is_expendable(place)
+
+    def _is_uploaded_code(self, file: _Arrival) -> bool:
+        """Say whether `cp` brings back code as it was uploaded. That is no result, and no lender has written it."""
+        name, is_asked_for = os.path.basename(file.place), self._destination.began_at == math.inf
+        is_uploaded = file.path in (self._origin.uploaded or ())
+        return is_asked_for and is_uploaded and (is_code_name(name) or is_settings_name(name))
 
     def _is_planted_code(self, file: _Arrival) -> bool:
         """Say whether a new file could run unasked, as `torch.py` beside the script would."""

@@ -198,6 +198,7 @@ def test_every_operation_answers_a_plain_request_as_documented(judge: Judge, ope
         "GET /api/v1/allocations/{id}/results/copy/content/",
         "GET /api/v1/allocations/{id}/results/newest/content/",
         "GET /api/v1/deployments/{id}/results/earlier/",
+        *(f"GET /api/v1/code/{part}" for part in ("", "archive/", "difference/")),
     }
     assert read - done == downloads, "the site needs a row for it"
     assert len(done) > len(operations) * 0.6, sorted(judge.statuses)

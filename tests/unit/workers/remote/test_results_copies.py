@@ -429,7 +429,7 @@ def test_lender_lists_the_results_of_a_running_guest(job, monkeypatch, has_uploa
     execution = {"type": "docker", "params": {"image": "x", "files": [{"path": "/work", "bundle": digest}]}}
     spec = make_spec_document(results=["/work"], keep_changes="/work", execution=execution)
     Allocation.objects.update(spec=spec, started_at=timezone.now())
-    files = [PathInfo(name=name, type="file") for name in ("new", "train.py")]
+    files = [PathInfo(name=name, type="file", size=1) for name in ("new", "train.py")]
     monkeypatch.setattr(JobResults, "inspect_path", lambda self, path: PathInfo(type="folder", entries=files))
 
     summary = summarize(job)

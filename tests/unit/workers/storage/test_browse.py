@@ -15,10 +15,11 @@ from typing import Any
 import pytest
 
 from deployments.access.worker_interfaces import ExecCommand
-from deployments.models import ResultsVersion
+from deployments.models import Allocation, ResultsVersion
 from deployments.rules.browsing import decode_text_preview, detect_image_type, parse_table_preview
 from deployments.spec.formats.archives import make_root_renamer, open_chunk_stream
 from deployments.storage.results.reader import ResultsReader
+from tests.support.rows import make_spec_document
 from tests.support.services import wait_for
 from workers.executors.docker.browse import browse_host_folder
 from workers.executors.docker.engine import Engine
@@ -257,7 +258,10 @@ def store_version(tmp_path: Path) -> ResultsReader:
     with ResultsBuilder(store) as builder:
         import_archive(builder, open_chunk_stream(chunks), make_root_renamer(b"0"))
         digest = builder.finish(["/there"]).digest
-    return ResultsReader(store, ResultsVersion(digest=digest, paths=["/there"], places=["/there"]))
+    job = Allocation(spec=make_spec_document())
+    return ResultsReader(
+        store, ResultsVersion(allocation=job, digest=digest, paths=["/there"], places=["/there"])
+    )
 
 
 def test_stored_results_are_read_like_files(folder: Path, tmp_path: Path) -> None:

@@ -1,0 +1,79 @@
+"""Fetches the code that a job has run, and the difference between the code of two."""
+
+import os
+import shlex
+import tempfile
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from capabilities.rules.product import DMS, ROOT
+from capabilities.rules.refusal import Refusal
+from deployments.spec.formats.archives import InvalidArchiveError, open_chunk_stream
+from deployments.spec.formats.entries import describe_link_escape
+from dmsweb.client import answers
+from dmsweb.client.session import SiteSession
+from workers.storage.browse.tree import FOLDER, FileOperationError, Tree
+from workers.storage.browse.unpacker import Unpacker, UnpackOptions
+
+
+@dataclass(frozen=True, slots=True)
+class FetchedCode:
+    """A job's code in `folder`. The commands are lines for a shell, and `uv_command` is empty if it needs an image."""
+
+    folder: Path
+    dms_command: str
+    uv_command: str
+    notes: list[str]
+
+
+def fetch_code(session: SiteSession, key: str, folder: Path) -> FetchedCode:
+    """Copy a job's upload and its versions into a new or empty folder. Raises Refusal."""
+    document = session.get("/code/", run=key)
+    try:
+        if os.path.lexists(folder) and not (folder.is_dir() and not any(folder.iterdir())):
+            hint = "name a new folder, so that only the job's files are in it"
+            raise Refusal("exists", f"{folder} exists, and is no empty folder", status=409, hint=hint)
+        folder.mkdir(parents=True, exist_ok=True)
+        left_out = _unpack_archive(session.stream("/code/archive/", run=document["key"]), folder)
+    except (FileOperationError, InvalidArchiveError, OSError) as error:
+        raise Refusal("copy_failed", f"the code cannot be copied to {folder}: {error}") from None
+    workdir = os.path.normpath(folder / document["workdir"])
+    change = "" if workdir == os.curdir else f"cd {shlex.quote(workdir)} && "
+    program = shlex.quote(str(ROOT / DMS)) if "/" in DMS else DMS  # `./dms` is not in the new folder
+    return FetchedCode(
+        folder,
+        f"{change}{program} {shlex.join(document['dms_words'])}",
+        change + shlex.join(document["uv_words"]) if document["uv_words"] else "",
+        [*document["notes"], *(f"Left out: {text}" for text in left_out)],
+    )
+
+
+def _unpack_archive(chunks: Iterator[bytes], folder: Path) -> list[str]:
+    """Fill the folder only when all has arrived: half a project might still run. Return what was left out."""
+    left_out: list[str] = []
+    options = UnpackOptions(bars_link=describe_link_escape, spares_disk=True)
+    with tempfile.TemporaryDirectory(dir=folder) as staging, Tree(os.open(staging, FOLDER)) as tree:
+        with open_chunk_stream(chunks) as archive:
+            Unpacker(tree.root, "code", options, left_out.append).unpack(archive, lambda count: None)
+        for path in list(Path(staging, "code").iterdir()):
+            path.rename(folder / path.name)
+    return left_out
+
+
+def format_code_difference(difference: answers.CodeDifference) -> str:
+    """Return a unified diff of the code and the packages, and the names of the other files that differ."""
+    lines: list[str] = []
+    for file in difference["files"]:
+        path = file["path"]
+        if file["patch"]:
+            before = os.devnull if file["change"] == "added" else f"a/{path}"
+            after = os.devnull if file["change"] == "removed" else f"b/{path}"
+            lines += (f"--- {before}", f"+++ {after}", file["patch"])
+        else:
+            lines.append(f"{file['change']}: {path}")
+    if more := difference["total"] - len(difference["files"]):
+        lines.append(f"{more:,} more files differ")
+    if difference["packages_patch"]:
+        lines += ("--- the packages before", "+++ the packages after", difference["packages_patch"])
+    return "\n".join(lines)

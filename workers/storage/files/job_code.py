@@ -1,0 +1,19 @@
+"""Lets the code of jobs outlast their uploads."""
+
+from contextlib import suppress
+
+from deployments.spec.formats.entries import InvalidBundleError
+from deployments.storage.code.rules.retention import derive_lasting_digest, select_lasting_entries
+from workers.storage.files.store import BundleStore, MissingChunkError
+
+
+def protect_job_code(store: BundleStore, uploads: set[str]) -> set[str]:
+    """Give the code in these uploads its own place in a store, and return the digests that a cleanup has to keep."""
+    present = set(store.list_bundle_digests())
+    if stored := store.site_storage:
+        present.update(stored.load_bundle_use_times())
+    for digest in uploads & present:
+        if not store.is_complete(lasting := derive_lasting_digest(digest)):
+            with suppress(MissingChunkError, InvalidBundleError):  # a worker node keeps only the tree
+                store.commit_selection(lasting, digest, select_lasting_entries(store.read_entries(digest)))
+    return set(map(derive_lasting_digest, uploads))
