@@ -19,6 +19,7 @@ from deployments.lifecycle.chain.selectors import (
     find_chained_work,
     list_waits_by_waiter,
 )
+from deployments.lifecycle.chain.shared_folder import UploadUpdater, list_folder_predecessors, update_upload
 from deployments.lifecycle.chain.waits import (
     are_results_gone,
     build_never_met_refusal,
@@ -30,7 +31,6 @@ from deployments.lifecycle.chain.waits import (
     require_declared_results,
     require_satisfiable_wait,
 )
-from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.lifecycle.version.services import add_version_if_changed
 from deployments.models import Allocation, Array, Deployment, Wait
 from deployments.operations.array import services as arrays
@@ -46,6 +46,7 @@ from deployments.services.timeline import (
     record_timeline_event,
 )
 from deployments.spec.ensemble.document import deserialize_ensemble, serialize_ensemble
+from deployments.spec.ensemble.model import Ensemble
 from deployments.spec.ensemble.replica_expansion import apply_replica_counts
 from deployments.statements.waits import (
     ReleaseRefused,
@@ -64,7 +65,9 @@ ResultBundler = Callable[[Identity, Sequence[tuple[str, Allocation]]], str]
 TRANSIENT_CODES: Final = ("quota_exceeded", "disk_full")
 
 
-def advance_waiting_work(key: str, has_pending_output: PendingOutputCheck, gather: ResultBundler) -> None:
+def advance_waiting_work(
+    key: str, has_pending_output: PendingOutputCheck, gather: ResultBundler, update: UploadUpdater
+) -> None:
     """Meet the waits of a deployment or an array whose predecessors have ended, and release it after the last one."""
     waits, waiter = list(list_waits_by_waiter(key)), find_chained_work(key)
     if not waits or waiter is None:
@@ -80,8 +83,13 @@ def advance_waiting_work(key: str, has_pending_output: PendingOutputCheck, gathe
     if reason := build_waiting_reason(waits):
         _set_reason(waiter, reason)
         return
+    jobs = list_folder_predecessors(waiter, waits)
+    if any(map(has_pending_output, jobs)):
+        return
     try:
-        _release(waiter, waits)
+        _release(
+            waiter, waits, update_upload(deserialize_ensemble(waiter.ensemble), waiter.owner, jobs, update)
+        )
     except Refusal as refusal:
         _handle_refusal(waiter, refusal)
 
@@ -176,19 +184,21 @@ def _lock_waiter(waiter: ChainedWork) -> ChainedWork | None:
 
 
 @transaction.atomic
-def _release(waiter: ChainedWork, waits: Sequence[Wait]) -> None:
-    row = _lock_waiter(waiter)
+def _release(waiter: ChainedWork, waits: Sequence[Wait], ensemble: Ensemble) -> None:
+    """Let a waiter go on with an ensemble. Nobody can have changed its own while it waited."""
+    row, ensemble = _lock_waiter(waiter), mount_results(ensemble, waits)
     if isinstance(row, Array):
-        row.ensemble = serialize_ensemble(mount_results(deserialize_ensemble(row.ensemble), waits))
+        row.ensemble = serialize_ensemble(ensemble)
         row.awaits = None
         row.set_reason(None)
         arrays.save_and_wake_array(row)
     elif row is not None:
-        _release_deployment(row, waits, timezone.now())
+        _release_deployment(row, waits, ensemble, timezone.now())
 
 
-def _release_deployment(deployment: Deployment, waits: Sequence[Wait], now: datetime) -> None:
-    ensemble = mount_results(load_version_ensemble(deployment.version_id), waits)
+def _release_deployment(
+    deployment: Deployment, waits: Sequence[Wait], ensemble: Ensemble, now: datetime
+) -> None:
     try:
         require_within_limits(
             deployment.owner, compute_demand(apply_replica_counts(ensemble)), ensemble.max_runtime_s

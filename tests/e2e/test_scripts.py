@@ -5,11 +5,17 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import chdir
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from dmsweb.client import Client
+from dmsweb.client.history.database import open_history
+from dmsweb.client.history.jobs import find_job, save_job
+from dmsweb.home import Home
 from tests.support.folders import write_files
 from tests.support.python_jobs import tag_official_image, write_wheel
 from tests.support.require import ROOT
@@ -21,7 +27,7 @@ pytestmark = pytest.mark.ci
 VERSION = "3.99"
 TRAIN = """
 import os, pathlib, sys, alpha
-pathlib.Path("out").mkdir()
+pathlib.Path("out").mkdir(exist_ok=True)
 pathlib.Path("out/result").write_text(" ".join([alpha.VERSION, os.environ.get("RATE", "-"), *sys.argv[1:]]))
 """
 
@@ -174,15 +180,62 @@ def test_written_files_return_to_the_project_without_results(site: Site, project
 
     site.cli("run", "--detach", "--name", "later", "tune.py", "detached")
     with Client(site.url, site.token, home=site.home) as client:
-        job = client.run("tune.py", ["api"])
         os.chdir(project.parent)
         site.cli("deployments", "wait", "later", "--attach")
         assert (project / "tools/out/result").read_text() == "1.0 - detached"
+        with chdir(project / "tools"):
+            job = client.run("tune.py", ["api"])
         assert job.wait().download() == [project]
         assert job.download("out/result", into="part") == [project.parent / "part/out/result"]
     assert (project / "tools/out/result").read_text() == "1.0 - api"
-    moved = project.glob(".dms-results/earlier/*/tools/out/result")
+    moved = project.glob(".dms-results/versions/*/tools/out/result")
     assert sorted(path.read_text() for path in moved) == ["1.0 - attached", "1.0 - detached"]
+
+
+def test_script_finds_the_files_of_the_scripts_that_it_has_waited_for(site: Site, project: Path) -> None:
+    prepare = """import os
+os.remove("stale")
+for name in "vocabulary", "torch.py", "token.env", "private.tmp", "show.py":
+    open(name, "w").write("86")
+"""
+    show = "import os; print(*sorted(name for name in os.listdir() if name[0] not in '.rw'))"
+    scripts = {"prepare.py": prepare, "split.py": "open('parts', 'w')", "show.py": show}
+    write_files(project, scripts | {"stale": "", ".dmsignore": "*.tmp"})
+
+    site.cli("run", "--detach", "--name", "one", "prepare.py")
+    site.cli("run", "--detach", "--name", "two", "--after", "one", "split.py")
+    shown = site.cli("run", "--after", "two", "show.py").stdout
+
+    assert shown == "parts prepare.py show.py split.py train.py vocabulary\n"
+
+
+def test_run_first_brings_the_results_of_its_last_job_and_names_other_ones(site: Site, project: Path) -> None:
+    write_files(
+        project, {"log.py": "import sys; open(sys.argv[1], 'a').write('x'); print(open(sys.argv[1]).read())"}
+    )
+    last, other, killed = (
+        site.cli("run", "--detach", "log.py", name).stdout.strip() for name in ("a", "b", "c")
+    )
+    site.cli("deployments", "wait", last, other, killed)
+    home = Home(site.home)
+    with open_history(home) as history:
+        save_job(history, killed, replace(find_job(home, killed), is_downloading=True))
+
+    again = site.cli("run", "log.py", "a")
+
+    assert again.stdout == "xx\n"
+    assert f"does not see the results of log.py b ({other[:8]}); " in again.stderr
+    assert [(project / name).exists() for name in "bc"] == [False, True]
+
+
+def test_one_of_two_equal_commands_starts(site: Site, project: Path) -> None:
+    write_files(project, {"wait.py": "import time; time.sleep(600)"})
+    with Client(site.url, site.token, home=site.home) as client, ThreadPoolExecutor() as threads:
+        calls = [threads.submit(client.run, "wait.py", stop_timeout=0) for _ in range(2)]
+        (refusal,) = filter(None, (call.exception() for call in calls))
+        (job,) = (call.result() for call in calls if not call.exception())
+        job.stop()
+    assert refusal.code == "job_running"
 
 
 def test_schedule_runs_a_script(site: Site, project: Path) -> None:

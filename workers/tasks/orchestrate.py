@@ -35,6 +35,7 @@ from workers.runner.sync import get_local_runner
 from workers.runtime.pool import PEER_REQUESTS, STEPS, Lane, build_holder_lookup, send_once
 from workers.runtime.task_locks import run_exclusively
 from workers.storage.results.chained import bundle_results
+from workers.storage.results.updated_upload import apply_results_to_upload
 
 FOLLOW = "workers.tasks.orchestrate.follow"
 CHAINS = Lane("chains", NUMBERS.transfers_at_once)
@@ -78,7 +79,7 @@ def feed(array_id: str) -> None:
 @run_exclusively
 def follow(key: str) -> None:
     """Release a deployment or an array if what it waits for has ended. Large results take a while."""
-    advance_waiting_work(key, has_pending_output, bundle_results)
+    advance_waiting_work(key, has_pending_output, bundle_results, apply_results_to_upload)
 
 
 @shared_task

@@ -9,6 +9,7 @@ from tests.support.deployments import factories
 from tests.support.deployments.scene import make_service
 from workers.storage.files.store import BundleStore
 from workers.storage.results.chained import bundle_results
+from workers.storage.results.updated_upload import apply_results_to_upload
 
 PREPARE = factories.make_ensemble({"job": make_service(more={"results": ["/out"]}) | {"type": "task"}})
 RESULTS = {"Name": "prepare", "Results": "/in"}
@@ -29,7 +30,10 @@ def submit_after(scene, name, tree, *after):
 def advance_chain(scene, key):
     scene.key = key
     advance_waiting_work(
-        key, lambda allocation: False, lambda owner, sources: store_bundle(get_bundle_store(scene), "made")
+        key,
+        lambda allocation: False,
+        lambda owner, sources: store_bundle(get_bundle_store(scene), "made"),
+        apply_results_to_upload,
     )
     scene.work()
 
@@ -42,7 +46,7 @@ def make_job(image="job:1", **params):
 
 def advance(scene, key, gather=bundle_results):
     if key in list_due_waiters():
-        advance_waiting_work(key, lambda allocation: False, gather)
+        advance_waiting_work(key, lambda allocation: False, gather, apply_results_to_upload)
     scene.key = key
     scene.work()
     return scene.row

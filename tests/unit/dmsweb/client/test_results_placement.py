@@ -9,7 +9,9 @@ from typing import Any
 
 import pytest
 
+from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import Output
+from dmsweb.client.files.results.mapping import ResultMapping
 from dmsweb.client.files.selection.upload import UploadOptions, select_upload
 from dmsweb.home import Home
 from tests.support.downloads import download_archive
@@ -138,6 +140,17 @@ def test_run_that_started_over_names_the_files_that_remain(session: Any, capfd: 
     run(session, ".", "out/step-300=a", "other/file=a")
     run(session, ".", "out/step-100=b", job_id=OTHER_JOB, starts_over=True)
     assert capfd.readouterr().err == "files of an earlier run remain beside the new ones: out/step-300\n"
+
+
+def test_folder_that_cannot_be_written_is_refused_before_the_start(
+    session: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    mapping = ResultMapping.parse("out/new/model")
+    mapping.require_writable()
+    Path("out").mkdir()
+    monkeypatch.setattr(os, "access", lambda path, mode: path.name != "out")  # root may write anywhere
+    with pytest.raises(Refusal, match="project/out cannot be written"):
+        mapping.require_writable()
 
 
 def test_git_and_uploads_ignore_kept_files(session: Any) -> None:

@@ -21,6 +21,7 @@ from tests.support.deployments.chains import (
 )
 from tests.support.results import store_results
 from workers.storage.results.chained import bundle_results
+from workers.storage.results.updated_upload import apply_results_to_upload
 
 pytestmark = pytest.mark.slow
 
@@ -64,7 +65,7 @@ def run_chain(scene, dependent=None):
 
 def run_array(scene):
     array = Array.objects.get()
-    advance_waiting_work(array.pk, lambda allocation: False, bundle_results)
+    advance_waiting_work(array.pk, lambda allocation: False, bundle_results, apply_results_to_upload)
     advance_array(array.pk, lambda allocation: False, timezone.now())
     for task in Deployment.objects.filter(series=array.series, status__in=UNFINISHED):
         finish(scene, task.pk, task.name)

@@ -1,0 +1,62 @@
+"""A script that waits for other scripts of its folder finds their files there, as it would after local runs."""
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
+
+from capabilities.models import Identity
+from deployments.lifecycle.chain.selectors import ChainedWork
+from deployments.models import Allocation, Deployment, Wait
+from deployments.spec.ensemble.document import deserialize_ensemble
+from deployments.spec.ensemble.job_defaults import RUN_FOLDER, SINGLE_JOB_NAME
+from deployments.spec.ensemble.model import Ensemble
+
+# Returns the digest of an owner's upload after the changes that these jobs have made to theirs, in this order.
+UploadUpdater = Callable[[Identity, str, Sequence[Allocation]], str]
+
+
+def list_folder_predecessors(waiter: ChainedWork, waits: Iterable[Wait]) -> list[Allocation]:
+    """Return the jobs whose changes the waiter's upload lacks, in the order of their ends.
+
+    They are its predecessors in the same folder, and theirs. A wait that mounts the results elsewhere does not count.
+    """
+    if not (folder := _find_script_folder(waiter)):
+        return []
+    ids: set[str] = set()
+    waiting = [wait.after for wait in waits if not wait.path]
+    while waiting:
+        jobs = Deployment.objects.filter(pk__in=waiting, owner=waiter.owner, series="").exclude(pk__in=ids)
+        found = {job.pk for job in jobs if _find_script_folder(job) == folder}
+        ids |= found
+        waiting = list(Wait.objects.filter(deployment__in=found, path="").values_list("after", flat=True))
+    instances = Allocation.objects.filter(deployment__in=ids, current=True).exclude(attempt=0)
+    return [
+        instance
+        for instance in instances.select_related("node", "deployment").order_by("ended_at")
+        # Results that were downloaded before the upload are in it, unless the person has deleted them.
+        if not instance.results_versions.filter(
+            attempt=instance.attempt, fetched_at__lt=waiter.created_at
+        ).exists()
+    ]
+
+
+def _find_script_folder(work: ChainedWork) -> str:
+    ensemble = deserialize_ensemble(work.ensemble)
+    job = ensemble.allocations.get(SINGLE_JOB_NAME)
+    return ensemble.metadata.get(RUN_FOLDER, "") if job and job.workload.python and job.keep_changes else ""
+
+
+def update_upload(
+    ensemble: Ensemble, owner: Identity, jobs: Sequence[Allocation], update: UploadUpdater
+) -> Ensemble:
+    """Return the ensemble of a script with the changes of those jobs in its folder."""
+    if not jobs:
+        return ensemble
+    spec = ensemble.allocations[SINGLE_JOB_NAME]
+    files = tuple(
+        replace(file, bundle=update(owner, file.bundle, jobs))
+        if file.bundle and file.path == spec.keep_changes
+        else file
+        for file in spec.workload.files
+    )
+    updated = replace(spec, workload=replace(spec.workload, files=files))
+    return replace(ensemble, allocations={**ensemble.allocations, SINGLE_JOB_NAME: updated})

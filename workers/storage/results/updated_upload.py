@@ -1,0 +1,98 @@
+"""Applies the changes of ended jobs to the upload of a job that has waited for them."""
+
+import os
+import posixpath
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+from django.conf import settings
+
+from capabilities.models import Identity
+from deployments.models import Allocation
+from deployments.spec.formats.code_files import is_code_name, is_settings_name
+from deployments.spec.formats.entries import (
+    FOLDER,
+    LINK,
+    ROOT,
+    BundleEntry,
+    decode_file_name,
+    describe_link_escape,
+)
+from deployments.spec.formats.ignore import DMSIGNORE
+from deployments.spec.formats.selection.model import SelectionRequest
+from deployments.spec.formats.selection.select import select_files
+from deployments.storage.files.committed_folder import CommittedFolder
+from deployments.storage.results.reader import ResultsReader
+from node.workers.stopping import raise_if_stopping
+from workers.storage.files.bundle_builder import store_folder_bundle
+from workers.storage.files.store import BundleStore
+from workers.storage.results.chained import require_complete_version
+from workers.storage.results.store import open_version
+
+
+def apply_results_to_upload(owner: Identity, digest: str, jobs: Sequence[Allocation]) -> str:
+    """Return the digest of the updated upload. Raise Refusal if the site lacks some results, or it gets too large."""
+    store = BundleStore.for_owner(settings.DMS_HOME.root, owner.did)
+    entries = {entry.path: entry for entry in store.read_entries(digest)}
+    for job in jobs:
+        version = require_complete_version(job)
+        if version is None or job.parsed_spec.keep_changes not in version.place_by_path:
+            continue
+        reader = open_version(version)
+        top = reader.resolve(job.parsed_spec.keep_changes)
+        for name in reader.deleted_names:
+            path = name.removeprefix(top + b"/")
+            if path in entries and not _is_protected(entries[path], entries):
+                del entries[path]
+        entries |= {entry.path: entry for entry in _iter_usable_results(store, reader, top, entries)}
+    return store.commit_bundle(store_folder_bundle(store, _list_reachable(entries)).digest).digest
+
+
+def _iter_usable_results(
+    store: BundleStore, reader: ResultsReader, top: bytes, uploaded: dict[bytes, BundleEntry]
+) -> Iterator[BundleEntry]:
+    """Yield the results that would have come back under their names, and would then have travelled."""
+    results = [
+        entry
+        for entry in reader.iter_entries(top)
+        if entry.path != ROOT and not _is_protected(entry, uploaded)
+    ]
+    ignore_file = filter(None, [uploaded.get(os.fsencode(DMSIGNORE))])
+    selection = select_files(
+        CommittedFolder(store, [*ignore_file, *results]), SelectionRequest(uses_dockerignore=False)
+    )
+    for entry in results:
+        raise_if_stopping()
+        leads_out = entry.type == LINK and describe_link_escape(entry.to, len(entry.path_segments) - 1)
+        is_known_folder = (
+            entry.type == FOLDER and entry.path in uploaded and uploaded[entry.path].type == FOLDER
+        )
+        if not (selection.matches(entry.path) or leads_out or is_known_folder):
+            # A small file shares its chunk with others, which may have to stay at home.
+            chunks = (store.add(b"".join(reader.read_file(entry))),) if entry.within else entry.chunks
+            yield replace(entry, mode=entry.mode or 0o755, chunks=chunks, within=None, owner=None)
+
+
+def _is_protected(entry: BundleEntry, uploaded: dict[bytes, BundleEntry]) -> bool:
+    """Say whether a lender could run its own code in the next job by changing this entry."""
+    path = decode_file_name(entry.path)
+    name, existing = posixpath.basename(path), uploaded.get(entry.path)
+    if path.startswith("."):
+        return True
+    if entry.type == FOLDER:
+        return False
+    is_program = bool(
+        existing and existing.type != FOLDER and (is_settings_name(name) or existing.mode & 0o100)
+    )
+    return is_code_name(name) or is_program
+
+
+def _list_reachable(entries: dict[bytes, BundleEntry]) -> list[BundleEntry]:
+    """Return the entries in the order of a bundle. A deleted folder stays for its protected files."""
+    reachable = {ROOT: entries[ROOT]}
+    for entry in sorted(entries.values(), key=lambda entry: entry.path_segments):
+        above = [b"/".join(entry.path_segments[:depth]) for depth in range(1, len(entry.path_segments))]
+        if all(path not in entries or entries[path].type == FOLDER for path in above):
+            reachable |= {path: BundleEntry(path, FOLDER, 0o755) for path in above if path not in reachable}
+            reachable[entry.path] = entry
+    return list(reachable.values())
