@@ -1,7 +1,7 @@
 """Train a small network to tell the arms of a spiral apart. Replace the data and the model with your own.
 
-The training continues from out/checkpoint.pt. On the same kind of hardware, it ends with the same weights however
-often it was interrupted.
+The training continues from out/checkpoint.pt until it has finished. On the same kind of hardware, it ends with
+the same weights however often it was interrupted.
 """
 
 import os
@@ -135,6 +135,7 @@ def main() -> None:
 
     with write_atomically(OUT / "model.pt") as file:
         torch.save(model.cpu().state_dict(), file)
+    CHECKPOINT.unlink()  # the next run trains anew
     print(f"finished: {OUT / 'model.pt'}")
 
 

@@ -191,7 +191,7 @@ SERVICE_OPTIONS = frozenset({"deployment", "files", "no_deps"})
     "folder",
     type=FolderOrRepository(),
     default=None,
-    help="Run the command in a copy of this folder. Credentials, ignored files and earlier results stay at "
+    help="Run the command in a copy of this folder. Credentials and ignored files stay at "
     "home. The address of a Git repository, such as https://HOST/PATH.git#BRANCH, works, too.",
 )
 @include_option
@@ -239,8 +239,9 @@ SERVICE_OPTIONS = frozenset({"deployment", "files", "no_deps"})
 @click.option(
     "--no-resume",
     is_flag=True,
-    help="Start over as a new job. By default, a job of the same script, or of the same --name, that has failed or "
-    "was stopped continues with its results. So do the failed tasks of a script's array.",
+    help="Start over as a new job, without the files that the script wrote earlier; the tasks of an array never get "
+    "those. By default, a job of the same command or --name that has failed or was stopped continues with its results, "
+    "as do the failed tasks of a script's array.",
 )
 @click.option(
     "--fresh-results", is_flag=True, help="Start every attempt without the results of the earlier ones."
