@@ -589,7 +589,7 @@ class DockerExecutor(BaseExecutor):
             has_init = job_init.find_marker(document) is not None
             if not (has_init and self._job_init_files.mark_interrupt(self._get_container_name(execution_id))):
                 raise ExecutorError(Cause.START_FAILED, "it runs without the first process of jobs")
-            return OutputTerminal((chunk for chunk in ()), errors=())
+            return OutputTerminal.create_empty()
         if command.files:
             return browse.browse_container(self._engine, document, command)
         if command.attach and command.tty:

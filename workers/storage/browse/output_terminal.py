@@ -18,6 +18,12 @@ class OutputTerminal:
         self._chunks, self._errors = output, errors
         self._output = open_chunk_stream(output)
 
+    @classmethod
+    def create_empty(cls) -> OutputTerminal:
+        """Return the terminal of work that is done already."""
+        chunks: list[bytes] = []
+        return cls((chunk for chunk in chunks), errors=())
+
     def read(self) -> tuple[str, bytes] | None:
         """Return the next piece of output, None after the last."""
         with self._lock:
