@@ -72,15 +72,10 @@ class Exceptions:
 
     @staticmethod
     def _is_named(path: str, command: Command, folder: Tree) -> bool:
-        """An argument that names an ignored path sends it, also through a link."""
+        """An argument that names an ignored path, a folder around it or a link to it sends it."""
         named = [argument.path for argument in command.arguments]
         named += [folder[name].content for name in named if name in folder and folder[name].kind == "link"]
-        # Git ignores `data` as a whole or not at all, whereas `*.log` does not make `out` an ignored path.
-        patterns = folder.get(".gitignore", Entry("file")).content.split()
-        ignored_folders = [pattern.strip("/") for pattern in patterns if pattern.endswith("/")]
-        return path in named or any(
-            is_within(path, name) and is_within(name, top) for name in named for top in ignored_folders
-        )
+        return any(is_within(path, name) for name in named)
 
     def _continue_failed_job(self, command: Command, folder: Tree, files: Tree) -> Tree:
         """A continued job has its newest state, including its deletions, except where the folder has changed since."""
