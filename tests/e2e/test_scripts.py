@@ -214,7 +214,7 @@ def test_run_first_brings_the_results_of_its_last_job_and_names_other_ones(site:
         project, {"log.py": "import sys; open(sys.argv[1], 'a').write('x'); print(open(sys.argv[1]).read())"}
     )
     last, other, killed = (
-        site.cli("run", "--detach", "log.py", name).stdout.strip() for name in ("a", "b", "c")
+        site.cli("run", "--detach", "--queue", "log.py", name).stdout.strip() for name in ("a", "b", "c")
     )
     site.cli("deployments", "wait", last, other, killed)
     home = Home(site.home)
