@@ -238,6 +238,28 @@ def test_one_of_two_equal_commands_starts(site: Site, project: Path) -> None:
     assert refusal.code == "job_running"
 
 
+def test_files_outside_the_project_are_kept_and_named(site: Site, project: Path) -> None:
+    kept = ["../runs/a/model", "../runs/log", "/data/out/table", f"{project}/by-settings"]
+    dropped = ["../runs/.env", "../runs/server.key", "/root/.config/token", "/tmp/scratch", "/usr/share/x"]
+    script = f"""
+import os, pathlib
+for path in map(pathlib.Path, {kept + dropped}):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text("PRIVATE KEY-----")
+os.symlink("/root/.config", "/settings")
+os.makedirs("/empty/folder")
+"""
+    write_files(project, {"stray.py": script})
+
+    done = site.cli("run", "--rm", "--name", "stray", "stray.py")
+
+    assert "the site keeps that: /data/out/table, /runs\n" in done.stderr and "stays" in done.stderr
+    site.cli("deployments", "cp", "stray:/", str(copy := project.parent / "copy"))
+    files = {path.relative_to(copy).as_posix() for path in copy.rglob("*") if path.is_file()}
+    outside = {path for path in files if not path.startswith("work/")}
+    assert outside == {"runs/a/model", "runs/log", "data/out/table"} and (project / "by-settings").exists()
+
+
 def test_schedule_runs_a_script(site: Site, project: Path) -> None:
     site.cli("run", "--name", "nightly", "--schedule", "0 3 1 1 *", "--results", "out", "train.py")
     try:

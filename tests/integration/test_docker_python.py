@@ -6,6 +6,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 from uv import find_uv_bin
@@ -333,6 +334,19 @@ print([name for name in ("alpha", "beta") if os.path.exists(importlib.util.find_
 def test_user_without_an_account_gets_an_environment(machine: Machine) -> None:
     options = {"user": "1234", "environment": ["DMS_LOCAL_PATH=/home/ada/lab"]}
     assert machine.run({"requirements.txt": "alpha"}, SHOW_ALPHA, **options)[1] == "1.0"
+
+
+def test_only_a_job_that_may_have_stray_files_costs_a_search_of_its_image(machine: Machine) -> None:
+    def search(code: str) -> tuple[tuple[str, ...], bool]:
+        request = machine.build_request({"requirements.txt": ""}, "python", "-c", code)
+        machine.finish(request)
+        engine = machine.rig.docker._engine
+        with patch.object(engine, "fetch", wraps=engine.fetch) as fetch:
+            places = machine.rig.docker.find_stray_paths(request.execution_id, []).places
+        return places, any(call.args[0].endswith("/changes") for call in fetch.call_args_list)
+
+    assert search("for path in ('a', '/tmp/a', '/root/.a'): open(path, 'w')") == ((), False)
+    assert search("open('/root/a', 'w')") == (("/root/a",), True)
 
 
 def test_local_path_of_the_project_is_a_link_where_it_is_free(machine: Machine) -> None:

@@ -261,6 +261,15 @@ class Runtime(Protocol):
         """Return the engine's containers without this node's label, running or stopped."""
 
 
+@dataclass(frozen=True, slots=True)
+class StrayPaths:
+    """The absolute `places` at which a job has added files outside its project. The paths `withheld` are no output."""
+
+    places: tuple[str, ...] = ()
+    withheld: tuple[str, ...] = ()
+    has_more: bool = False
+
+
 class Streams(Protocol):
     """Opens what people read of an execution, or type into it."""
 
@@ -298,6 +307,9 @@ class Streams(Protocol):
 
         The archive may lack the paths in it that `is_skipped`, and the unchanged ones, which are then the third value.
         """
+
+    def find_stray_paths(self, execution_id: str, given: Collection[str]) -> StrayPaths:
+        """Return what an ended execution has added outside its project, its mounts and the paths `given`."""
 
     def list_unchanged_files(self, execution_id: str, folder: str) -> Mapping[str, os.stat_result]:
         """Return files of an uploaded folder that are known to be unchanged, as a process inside finds them."""

@@ -21,6 +21,7 @@ from workers.executors.base import (
     ExecutorError,
     ExternalContainer,
     NetworkMembership,
+    StrayPaths,
 )
 from workers.executors.order import ExecutionRequest, UnnamedVolumeFactory
 
@@ -145,6 +146,10 @@ class BaseExecutor(Executor):
     ) -> tuple[str, Generator[bytes], Collection[str]]:
         """Return the whole folder, because only its content shows what has changed."""
         return *self.open_archive(execution_id, folder), ()
+
+    def find_stray_paths(self, execution_id: str, given: Collection[str]) -> StrayPaths:
+        """Return nothing, because the executions run no scripts."""
+        return StrayPaths()
 
     def list_unchanged_files(self, execution_id: str, folder: str) -> Mapping[str, os.stat_result]:
         """Return nothing, because only its content shows whether a file has changed."""

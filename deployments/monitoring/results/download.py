@@ -41,10 +41,9 @@ def build_results_download(results: JobResults, path: str = "") -> HttpResponseB
 def _download_all(results: JobResults) -> tuple[HttpResponseBase, list[str]]:
     """Return the response, and the absolute paths that it has."""
     # The folder of the changes has the named results, too, under longer names.
-    changes_folder = results.allocation.parsed_spec.keep_changes
-    places = {
-        name: place for name, place in results.places.items() if name != changes_folder
-    } or results.places
+    spec, places = results.allocation.parsed_spec, dict(results.places)
+    if places.keys() & spec.named_results:
+        places.pop(spec.keep_changes, None)
     infos = {name: results.inspect_path(place, entries_max=0) for name, place in places.items()}
     present = {name: results.places[name] for name, info in infos.items() if info is not None}
     if not present:

@@ -10,8 +10,15 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.spec.ensemble.text.editing import dump_yaml_safe_json
 from deployments.spec.ensemble.text.placeholders import escape_placeholders
-from deployments.spec.python.chosen_folder import TOP
-from deployments.spec.template.rules import FOLDER, IMAGE, Template, extract_template_values, render_template
+from deployments.spec.python.chosen_folder import TOP, require_paths_in_job
+from deployments.spec.template.rules import (
+    DATASETS,
+    FOLDER,
+    IMAGE,
+    Template,
+    extract_template_values,
+    render_template,
+)
 from deployments.submission.uploaded_project import find_project_execution
 
 COMMAND: Final = "command"
@@ -29,8 +36,10 @@ def render_job(owner: Identity, template: Template, values: Mapping[str, str]) -
             raise Refusal("invalid_value", "choose your folder, or name an image", field=FOLDER)
         try:
             execution = find_project_execution(owner, values[FOLDER], tuple(shlex.split(values[COMMAND])))
+            places = [*shlex.split(values.get(RESULTS, "")), *_list_mounts(values)]
+            require_paths_in_job(execution.command, places)
         except Refusal as refusal:
-            field = COMMAND if refusal.code == "no_script" else FOLDER
+            field = COMMAND if refusal.code in ("no_script", "path_outside_project") else FOLDER
             raise Refusal("invalid_value", refusal.detail, hint=refusal.hint, field=field) from None
         text = render_template(
             template, {**values, IMAGE: execution.image, COMMAND: shlex.join(execution.command)}
@@ -51,8 +60,14 @@ def extract_job_values(template: Template, text: str) -> dict[str, str] | None:
     return values | {IMAGE: ""} if values and python_lines else values
 
 
+def _list_mounts(values: Mapping[str, str]) -> list[str]:
+    """Return the paths of its volumes and datasets."""
+    mounts = (*shlex.split(values.get("volumes", "")), *shlex.split(values.get(DATASETS, "")))
+    return [mount.split(":")[1] for mount in mounts if ":" in mount]
+
+
 def _keeps_changes(values: Mapping[str, str]) -> bool:
     """Say whether it has a folder that neither a volume nor its results keep as a whole."""
     kept = [posixpath.join(TOP, path) for path in shlex.split(values.get(RESULTS, ""))]
-    kept += (mount.split(":")[1] for mount in shlex.split(values.get("volumes", "")))
+    kept += _list_mounts(values)
     return bool(values.get(FOLDER)) and str(TOP) not in map(posixpath.normpath, kept)

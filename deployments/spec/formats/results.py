@@ -121,7 +121,8 @@ class AttemptResults:
     """The results of an attempt.
 
     `places` has the absolute path for each path in the ensemble, empty if there was nothing. `omissions` has
-    all that is missing. `paths` are those of the ensemble.
+    all that is missing. `paths` are those of the ensemble. Behind them, both have the places at which a script has
+    written outside its project.
     """
 
     size: int = 0

@@ -2,19 +2,27 @@
 
 import os
 import posixpath
-from collections.abc import Callable, Sequence, Set
+from collections.abc import Callable, Collection, Sequence, Set
 from dataclasses import dataclass
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.text import decode_text_file
+from deployments.spec.formats.selection.arguments import (
+    is_provided_in_job,
+    is_spelled_as_path,
+    list_innermost_values,
+)
 from deployments.spec.python.dependencies import Project, find_project
 from deployments.spec.python.images import VERSION_FILE
 from deployments.spec.python.notebooks import NOTEBOOK_SUFFIX, expand_notebook_command, is_notebook
 from deployments.spec.python.passwords import list_files_to_send
 
 TOP: Final = Path("/work")
+# Any other absolute path may be where the job gets the results of one that it waits for.
+HOME_FOLDERS: Final = ("home", "Users")
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +90,20 @@ class ProjectCommand:
             *filter(None, [self.script]),
         ]
         return {file.relative_to(TOP).as_posix() for file in files if TOP in file.parents}
+
+
+def require_paths_in_job(words: Sequence[str], places: Collection[str]) -> None:
+    """Raise Refusal if a command that starts at `TOP` names a path outside it, its mounts and its results."""
+    for value in chain.from_iterable(map(list_innermost_values, words)):
+        is_inside = not value.startswith("~/") and _join_path(TOP, value).is_relative_to(TOP)
+        is_path = is_spelled_as_path(value, HOME_FOLDERS)
+        if is_path and not (is_inside or is_provided_in_job(value, str(TOP), places)):
+            raise Refusal(
+                "path_outside_project",
+                f"{value[:200]} lies outside the folder, so the job could neither read it nor bring it back",
+                status=422,
+                hint="use a path in the folder, or add an absolute one to the results or the volumes",
+            )
 
 
 def _find_script(folder: ChosenFolder, words: Sequence[str], start: Path) -> Path | None:

@@ -21,16 +21,20 @@ def encode_local_paths(paths: Iterable[str]) -> str:
     return ":".join(quote(os.fsencode(path)) for path in paths)
 
 
-def link_local_paths(value: str, project: Path = PROJECT) -> None:
+def decode_local_paths(value: str) -> list[str]:
+    """Return the paths in the value of the variable."""
+    return [os.fsdecode(unquote_to_bytes(text)) for text in value.split(":") if text]
+
+
+def link_local_paths(value: str) -> None:
     """Make each path a link to the project, if it is free and the job's user may."""
-    for text in filter(None, value.split(":")):
-        link = Path(os.fsdecode(unquote_to_bytes(text)))
+    for link in map(Path, decode_local_paths(value)):
         with suppress(OSError):
             # In the project or in a volume, the link would outlive the job.
             above = link.parent.resolve()
-            if not any(folder == project or _is_volume(folder) for folder in (above, *above.parents)):
+            if not any(folder == PROJECT or _is_volume(folder) for folder in (above, *above.parents)):
                 above.mkdir(parents=True, exist_ok=True)
-                link.symlink_to(project)
+                link.symlink_to(PROJECT)
 
 
 def _is_volume(folder: Path) -> bool:

@@ -81,7 +81,10 @@ def follow_new_array(
             f"{DMS} deployments array wait {array['ID'][:8]} --into {shlex.quote(str(folder.absolute()))}"
         )
         raise
-    if remove and code == EXIT_DONE:
+    if remove and follower.has_stray_results:
+        command = f"{DMS} deployments array delete {follower.key[:8]}"
+        session.output.log(f"the array stays, because not all has come back: {command} deletes it")
+    elif remove and code == EXIT_DONE:
         if follower.into and follower.into.is_dir():
             flush_folder(follower.into.resolve())  # the site's copy is deleted next
         session.call("/dms/node/deployment/array/delete", {"ID": array["ID"]})
@@ -116,6 +119,11 @@ class ArrayFollower:
     _said: str = ""
     _reason: str = ""
     _said_at: float = 0.0
+
+    @property
+    def has_stray_results(self) -> bool:
+        """Whether a task has written files outside its project, which only the site has."""
+        return bool(self._folders and self._folders.has_stray_results)
 
     def wait_until_finished(self, timeout_s: float | None, *, report_on_timeout: bool = True) -> int:
         """Wait for the end or the timeout, print the outcome, and return the exit code."""

@@ -430,7 +430,10 @@ class RunWatcher:
         if (
             self._output.missing
             or has_only_past_attempts
-            or (results and (results.has_misplaced_results or not results.is_all_saved))
+            or (
+                results
+                and (results.has_misplaced_results or results.has_stray_results or not results.is_all_saved)
+            )
         ):
             self._progress.log(
                 f"the deployment stays, because not all has come back: {DMS} delete {self._key[:8]} deletes it"

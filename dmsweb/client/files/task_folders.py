@@ -39,6 +39,8 @@ class TaskFolders:
         self.root = root
         # The tasks of which something has not come.
         self.lacking: set[int] = set()
+        # Whether a task has written outside its project. Only the site has those files.
+        self.has_stray_results = False
         self._session, self._array_id = session, array_id
         self._results = results
         self._seen: dict[int, str] = {}
@@ -116,6 +118,7 @@ class TaskFolders:
         results = ResultsDownloader(session, wanted, prefix)
         downloads.append(results)
         downloaded = results.download_unconfirmed(task["Deployment"], key)
+        self.has_stray_results |= results.has_stray_results
         # A task that has failed need not have left any results.
         return complete and (downloaded or (task["State"] != "done" and results.is_all_saved))
 

@@ -12,12 +12,29 @@ from typing import Final
 from deployments.spec.formats.entries import NAME_MAX
 from deployments.spec.formats.selection.arguments import (
     SHORT_OPTION,
-    USUAL_TOP_FOLDERS,
     is_spelled_as_path,
-    iter_values,
+    list_innermost_values,
 )
 from dmsweb.client.single_task import FOLDER
 
+# An argument in one of these is a path, even if this computer has no such folder.
+USUAL_TOP_FOLDERS: Final = frozenset(
+    {
+        "content",
+        "data",
+        "datasets",
+        "home",
+        "in",
+        "input",
+        "kaggle",
+        "media",
+        "mnt",
+        "models",
+        "out",
+        "output",
+    }
+    | {"outputs", "results", "root", "runs", "scratch", "Users", "Volumes", "workspace"}
+)
 _SEPARATORS: Final = r"""\s=,:;@<>|&\[\]{}()"'"""
 # A path follows a separator. Of several slashes it has the last, but in a URL a host follows the first two.
 _START: Final = re.compile(
@@ -44,12 +61,9 @@ def iter_named_paths(arguments: Iterable[str], project: Path | None = None) -> I
     with suppress(OSError):
         top_folders.update(path.name for path in Path("/").iterdir())
     for word in arguments:
-        values = [] if "\0" in word else list(dict.fromkeys(iter_values(word)))
-        for value in values:
-            # In `key=a/../../b` and in `../a,../b`, the parts are the paths.
-            is_compound = any(other != value and "/" in other and other in value for other in values)
+        for value in () if "\0" in word else list_innermost_values(word):
             is_in_folder = "/" in value[1:] and not value.startswith("/") and _is_folder(value.split("/")[0])
-            if not is_compound and (is_spelled_as_path(value, top_folders) or is_in_folder):
+            if is_spelled_as_path(value, top_folders) or is_in_folder:
                 path = Path(_expand_home(value))
                 if project and path.is_relative_to(FOLDER):
                     path = project / path.relative_to(FOLDER)

@@ -40,6 +40,7 @@ from workers.executors.base import (
     ExecutorError,
     ExternalContainer,
     NetworkMembership,
+    StrayPaths,
 )
 from workers.executors.defaults import BaseExecutor
 from workers.executors.docker import archive, browse, causes, events, logs, terminal, usage
@@ -72,6 +73,7 @@ from workers.executors.docker.starting.preflight import run_container_preflight
 from workers.executors.docker.starting.preparations import Preparations
 from workers.executors.docker.starting.resumptions import Resumptions
 from workers.executors.docker.starting.subpaths import SubpathVolumeCleaner
+from workers.executors.docker.stray_paths import find_stray_paths
 from workers.executors.docker.usage import ContainerMeter
 from workers.executors.order import ExecutionRequest, UnnamedVolumeFactory
 from workers.images import base as base_image
@@ -571,6 +573,10 @@ class DockerExecutor(BaseExecutor):
         if changes := self.projects.open_changes(document, folder, is_skipped):
             return folder, *changes
         return *archive.open_container_archive(self._engine, document, folder, is_skipped), ()
+
+    def find_stray_paths(self, execution_id: str, given: Collection[str]) -> StrayPaths:
+        """Return what the container has added at places that may hold output."""
+        return find_stray_paths(self._engine, self._require_container(execution_id), given)
 
     def list_unchanged_files(self, execution_id: str, folder: str) -> Mapping[str, os.stat_result]:
         """Return the files of a kept project that are still the uploaded ones."""

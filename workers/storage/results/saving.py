@@ -29,6 +29,7 @@ from workers.storage.results.restoring import build_change_filter
 from workers.storage.results.retention import drop_superseded_versions
 from workers.storage.results.snapshot_folders import get_snapshot_folder
 from workers.storage.results.store import ResultsStore
+from workers.storage.results.stray_results import collect_stray_results
 from workers.storage.secret.paths import list_secret_paths
 
 logger = logging.getLogger(__name__)
@@ -124,14 +125,15 @@ def _write_version(
             omission.kind is OmissionKind.ABSENT for omission in collector.omissions
         ):
             builder.confirm_read_whole()
-        digest = builder.finish(spec.results).digest if any(collector.places) else ""
+        kept_paths = (*spec.results, *collect_stray_results(allocation, executor, collector, builder))
+        digest = builder.finish(kept_paths).digest if any(collector.places) else ""
     if digest:
         store.make_durable(digest)  # the execution is removed next
     if spec.workload.bundles and (files := dict(builder.iter_files(collector.places))):
         with suppress(ExecutorError):  # it only saves time
             executor.remember_results(allocation.execution_id, files, read_at_ns)
     left = AttemptResults(builder.measure_files(), tuple(collector.places), tuple(collector.omissions))
-    return left, digest, lacking
+    return replace(left, paths=kept_paths), digest, lacking
 
 
 class ResultsLimitError(Exception):

@@ -19,24 +19,6 @@ _PATH_OPTION: Final = re.compile(
     re.IGNORECASE,
 )
 _NO_PATH: Final = re.compile(r"[\0\n^|\\]|\.\*|\$(?!\{)")
-# Text such as /api/v1 or /gpu:0 looks like a path. It is one only if its first folder is known.
-USUAL_TOP_FOLDERS: Final = frozenset(
-    {
-        "content",
-        "data",
-        "datasets",
-        "home",
-        "in",
-        "input",
-        "kaggle",
-        "media",
-        "mnt",
-        "models",
-        "out",
-        "output",
-    }
-    | {"outputs", "results", "root", "runs", "scratch", "Users", "Volumes", "workspace"}
-)
 # Every container has its own, so an absolute path in them means the same as in a local run.
 CONTAINER_FOLDERS: Final = (
     *("/dev", "/proc", "/sys", "/tmp", "/run/secrets", "/.dms"),  # noqa: S108
@@ -61,6 +43,13 @@ def iter_values(word: str) -> Iterator[str]:
         is_key = following == "=" or (following == ":" and "/" not in item)
         if item and not is_key:
             yield item
+
+
+def list_innermost_values(word: str) -> list[str]:
+    """Return the values of an argument that contain no other path. In `key=a/../b` and `../a,../b`, the parts count."""
+    values = list(dict.fromkeys(iter_values(word)))
+    paths = [value for value in values if "/" in value]
+    return [value for value in values if not any(path != value and path in value for path in paths)]
 
 
 def iter_argument_paths(command: Sequence[str], *, mount: str, workdir: str) -> Iterator[tuple[str, bool]]:
@@ -105,8 +94,11 @@ def _iter_possible_paths(words: Sequence[str]) -> Iterator[str]:
             yield from (f"{module}.py", f"{module}/__main__.py")
 
 
-def is_spelled_as_path(value: str, top_folders: Collection[str] = USUAL_TOP_FOLDERS) -> bool:
-    """Say whether a value is a path even if no such file exists. `org/model`, a URL and a regex are not."""
+def is_spelled_as_path(value: str, top_folders: Collection[str]) -> bool:
+    """Say whether a value is a path even if no such file exists. `org/model`, a URL and a regex are not.
+
+    Text such as /api/v1 or /gpu:0 only looks like one, so an absolute path has to begin in one of the `top_folders`.
+    """
     steps = value.split("/")
     if _NO_PATH.search(value) or "://" in value:
         return False

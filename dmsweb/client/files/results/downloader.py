@@ -1,5 +1,6 @@
 """Downloads the stored results of a job for `run`, `wait`, `cp`, arrays and the Python API."""
 
+import posixpath
 import shlex
 import time
 from collections import defaultdict
@@ -7,11 +8,11 @@ from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.results import AttemptResults
+from deployments.spec.formats.results import AttemptResults, OmissionKind
 from dmsweb.client.files.results.manifest import RemoteManifest, report_fetched
 from dmsweb.client.files.results.mapping import ResultMapping
 from dmsweb.client.files.results.placement import Destination
@@ -23,9 +24,10 @@ from dmsweb.client.retry import retry_while_unreachable
 from dmsweb.client.session import SiteSession
 from dmsweb.client.single_task import FOLDER
 from dmsweb.client.waiting import retry_during_outage
-from workers.storage.browse.tree import FileOperationError
+from workers.storage.browse.tree import FileOperationError, format_file_name
 
 PAUSE_S = 0.5
+NAMED_MAX = 3
 
 
 class ResultsDownloader:
@@ -53,6 +55,8 @@ class ResultsDownloader:
         self.has_misplaced_results = False
         # Another try could bring more.
         self.was_cut_short = False
+        # A script has written files outside its project, which only the site has.
+        self.has_stray_results = False
         self._session, self._problem_prefix = session, problem_prefix
         self._query = {"copy": "true"} if from_copy else {}
         self._began_at = began_at or time.time()
@@ -105,7 +109,31 @@ class ResultsDownloader:
             self._session.output.log(
                 f"the job has written other files: {_format_copy_command(deployment, FOLDER)}"
             )
+        self._report_stray_results(deployment, left, arrived)
         return not self.problems
+
+    def _report_stray_results(self, job_id: str, left: AttemptResults, arrived: Sequence[str]) -> None:
+        """Name what the job has written outside its project. The site lists that behind the project's folder."""
+        if FOLDER not in left.places:
+            return
+        places = [
+            place
+            for place in left.places[left.places.index(FOLDER) + 1 :]
+            if place and not any(map(PurePosixPath(place).is_relative_to, [FOLDER, *arrived]))
+        ]
+        if places:
+            self.has_stray_results = True
+            more = f" and {len(places) - NAMED_MAX} more" if places[NAMED_MAX:] else ""
+            names = ", ".join(map(format_file_name, places[:NAMED_MAX])) + more
+            sources = [posixpath.commonpath(places)] if more else places
+            commands = (_format_copy_command(job_id, format_file_name(source)) for source in sources)
+            self._session.output.warn(
+                f"{self._problem_prefix}the job has written outside its project, and the site keeps that: {names}",
+                f"to fetch it: {'; '.join(commands)}",
+            )
+        for omission in left.omissions:
+            if omission.kind is OmissionKind.SKIPPED and omission.path != FOLDER:
+                self._session.output.log(self._problem_prefix + omission.text)
 
     def confirm_arrival(self) -> None:
         """Tell the site what is here. If that fails, it only keeps the results for longer."""

@@ -143,7 +143,7 @@ PROJECTS = [
         {"lab/go.py": "", "lab/pyproject.toml": PACKAGES, "pyproject.toml": WORKSPACE, "uv.lock": ""},
     ),
     (
-        "go.py --in data/a 'data/b/*.csv'",
+        "go.py 'in=[data/a]' 'data/b/*.csv'",
         dict.fromkeys(["go.py", "data/a/x", "data/b/y.csv", "data/b/z", "data/base.txt"], "")
         | {
             "requirements.txt": "-r data/base.txt",
@@ -198,6 +198,16 @@ def test_script_of_the_form_is_the_job_of_run(bob, people, tmp_path, monkeypatch
     assert get_main_allocation(job) == parse_ensemble(from_run).require_ensemble().allocations["main"]
     again = bob.get(f"{NEW}?again={job.pk}").context["asked"]
     assert (again.mode, again.values["image"], again.values["folder"]) == ("form", "", digest)
+
+
+def test_path_outside_the_folder_is_refused_in_the_form_unless_it_is_a_result(bob, people, tmp_path):
+    digest = store_folder(people, tmp_path / "project", {"train.py": ""})
+    form = make_form_data("job", command="train.py out=../runs /in/a", image="") | {"field-folder": digest}
+
+    response = bob.post(NEW, form)
+
+    assert response.context["wrong"] == "command" and "../runs lies outside the folder" in response.text
+    assert bob.post(NEW, form | {"field-results": "/runs"}).status_code == 302
 
 
 @pytest.mark.parametrize(

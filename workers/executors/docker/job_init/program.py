@@ -14,6 +14,7 @@ import os
 import sys
 
 from deployments.spec.formats.input_report import REPORT_VARIABLE
+from workers.executors.docker.job_init import stray_files
 from workers.executors.docker.job_init.input_relay import InputRelay
 from workers.executors.docker.job_init.stopping import INIT_PID, JobStop, send_signal
 
@@ -172,4 +173,7 @@ def is_interrupt(marker: str) -> bool:
 
 def main() -> None:
     """Run the job that the arguments name, and exit with its code."""
-    os._exit(run_job(sys.argv[1], int(sys.argv[2]), sys.argv[3:]))
+    stray_files.remove_marker()
+    code = run_job(sys.argv[1], int(sys.argv[2]), sys.argv[3:])
+    stray_files.mark_if_clean()
+    os._exit(code)

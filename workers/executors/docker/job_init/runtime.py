@@ -14,7 +14,7 @@ from typing import Final
 
 from capabilities.config.numbers import NUMBERS
 from deployments.spec.formats import input_report
-from workers.executors.docker.job_init import input_relay, program, stopping
+from workers.executors.docker.job_init import input_relay, program, stopping, stray_files
 from workers.executors.docker.runtime_folders import update_runtime_folder
 from workers.images.base_files import find_python_interpreter, list_shared_libraries
 
@@ -47,7 +47,7 @@ def _list_runtime_files() -> dict[str, Path]:
     """Return the files of this machine by their paths in the runtime."""
     python = find_python_interpreter()
     files = {INTERPRETER: python}
-    for module in (program, stopping, input_relay, input_report):
+    for module in (program, stopping, stray_files, input_relay, input_report):
         files[f"modules/{module.__name__.replace('.', '/')}.py"] = Path(str(module.__file__))
     for library in list_shared_libraries([python]):
         files[LOADER if library.name.startswith(LOADER_PREFIXES) else f"lib/{library.name}"] = library
