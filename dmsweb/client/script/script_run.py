@@ -123,7 +123,7 @@ class ScriptRun:
             package=self.project.workspace_member,
             extras=tuple(self.options.extras),
             groups=tuple(self.options.groups),
-            additions=(*self.options.additions, *list_runner_packages(command)),
+            additions=tuple(dict.fromkeys((*self.options.additions, *list_runner_packages(command)))),
         )
         return replace(
             task,

@@ -12,8 +12,6 @@ from typing import Final
 
 from workers.executors.docker.python.installer.protocol import CUDA, HIP, XPU, Order
 
-# The packages that belong to one build of PyTorch, and change with it.
-BUILD_LIBRARY: Final = re.compile(r"nvidia-.*|cuda-.*|.*triton.*")
 # With this variable or setting, the person has chosen the build. Only `uv pip` obeys it.
 TORCH_BACKEND: Final = re.compile(r"UV_TORCH_BACKEND|torch-backend")
 # uv takes the newest build that a driver supports. So a driver's version also stands for the newest CUDA of a card.

@@ -11,9 +11,8 @@ from collections.abc import Mapping, Sequence, Set
 from pathlib import Path
 from typing import Final
 
-from deployments.spec.python.pins import Pins
+from deployments.spec.python.pins import BUILD_LIBRARY, Pins
 from workers.executors.docker.python.installer.gpu_builds import (
-    BUILD_LIBRARY,
     TORCH_BACKEND,
     choose_torch_variables,
 )
