@@ -236,7 +236,7 @@ class ScriptRun:
         in_job = posixpath.normpath(posixpath.join(workdir, re.sub("^~/", "/root/", named.text)))
         ways = [
             "use a path in the project",
-            f"for output, add --results {shlex.quote(f'{in_job}:{named.place}')}",
+            f"to get only this output back, add --results {shlex.quote(f'{in_job}:{named.place}')}",
             f"for input, mount a volume with -v {shlex.quote(f'NAME:{in_job}')}",
         ]
         common = Path(os.path.commonpath([self.folder, named.place]))
