@@ -27,7 +27,7 @@ GENERATED_FOLDERS: Final = frozenset({"__pycache__", ".venv"})
 
 @dataclass(frozen=True, slots=True)
 class FolderChanges:
-    """What a job has done to the upload at `folder`. That is empty in versions that do not know their deletions.
+    """A job's changes to the upload at `folder`. That is empty in versions that do not know their deletions.
 
     By their paths in the folder, `originals` has the fingerprints that the changed files had in the upload, and
     `deleted` those of the entries that are gone. `superseded_version` is that of the ensemble's field `superseded`.

@@ -1,1 +1,1 @@
-"""What the client remembers between commands: the jobs of each folder, their results, and what it has said."""
+"""The client's memory between commands: the jobs of each folder, their results, and what it has said."""

@@ -19,7 +19,7 @@ FOLDER, DELETED = "folder", "deleted"
 
 
 class Overlap(IntEnum):
-    """What a result has to do with a file of the person at the same path."""
+    """The relation of a result to the person's own file that was at its path."""
 
     NONE = 0
     REPLACED = 1

@@ -34,7 +34,7 @@ class KeptFiles:
         self.places[kind].append(place)
 
     def delete_old_versions(self) -> None:
-        """Of each result that has got another version, keep the newest ones, and the largest.
+        """Keep only the newest versions, and the largest, of each result that has just got another.
 
         The largest is probably the real model, if a few trial runs have followed it.
         """
