@@ -1,4 +1,4 @@
-"""Each person of a borrowing site has a cache on the lender, who sees and clears it."""
+"""Each person of a borrowing site has a cache on the lender, who sees it. Both can clear it."""
 
 from dataclasses import replace
 
@@ -30,7 +30,7 @@ def wait_for_cached_megabytes(lender: Site, megabytes: int) -> None:
     wait_for(lambda: read_megabytes() == megabytes, what=f"{megabytes} MB of caches", timeout_s=30)
 
 
-def test_people_have_separate_caches_which_the_lender_clears() -> None:
+def test_people_have_separate_caches_which_they_and_the_lender_clear() -> None:
     require("docker")
     with running_site({"DMS_DISK_CHECK_S": "1"}) as lender, running_site() as ann:
         lender.cli("machines", "onboard")
@@ -43,6 +43,11 @@ def test_people_have_separate_caches_which_the_lender_clears() -> None:
         assert [run_download(person) for person in (ann, ann, bob)] == ["downloads", "cached", "downloads"]
         wait_for_cached_megabytes(lender, 6)
         assert "caches 5.7" in lender.cli("lending").stdout
+
+        node = lender.ask("/dms/node/volume/list")["Volumes"][0]["Peer"]  # both have the same host name
+        assert "is deleted" in bob.cli("volumes", "delete", ".job-cache", "--node", node).stdout
+        assert [run_download(person) for person in (ann, bob)] == ["cached", "downloads"]
+        wait_for_cached_megabytes(lender, 6)
 
         assert lender.cli("lending", "clear-caches").stdout.startswith("cleared 5.7")
         assert run_download(ann) == "downloads"

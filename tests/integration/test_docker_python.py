@@ -331,6 +331,35 @@ print([name for name in ("alpha", "beta") if os.path.exists(importlib.util.find_
     ]
 
 
+ULTRALYTICS = """
+import json, os, pathlib
+class Settings:
+    file = pathlib.Path(os.environ["YOLO_CONFIG_DIR"], "settings.json")
+    def read(self): return json.loads(self.file.read_text()) if self.file.exists() else {}
+    def update(self, values): self.file.write_text(json.dumps(self.read() | values))
+settings = Settings()
+"""
+DOWNLOADS = """
+import os, pathlib, ultralytics
+folders = ["~/.cache/whisper", "~/.keras/models", os.environ["NLTK_DATA"], ultralytics.settings.read()["datasets_dir"]]
+for folder in [pathlib.Path(name).expanduser() for name in (*folders, "~/.keras", "~/.cache/huggingface")]:
+    print(int((folder / "file").exists()), end="")
+    folder.mkdir(exist_ok=True)
+    (folder / "file").touch()
+print(int("api_key" in ultralytics.settings.read()))
+ultralytics.settings.update({"api_key": "made-up"})
+"""
+
+
+@pytest.mark.any_engine
+def test_downloads_of_libraries_are_cached_without_their_settings_and_tokens(machine: Machine) -> None:
+    publish_wheel(machine.index, "ultralytics", "8.0", files={"ultralytics.py": ULTRALYTICS})
+
+    outputs = [machine.run({"requirements.txt": "ultralytics"}, DOWNLOADS)[1] for _ in range(2)]
+
+    assert outputs == ["0000000", "1111000"]
+
+
 def test_user_without_an_account_gets_an_environment(machine: Machine) -> None:
     options = {"user": "1234", "environment": ["DMS_LOCAL_PATH=/home/ada/lab"]}
     assert machine.run({"requirements.txt": "alpha"}, SHOW_ALPHA, **options)[1] == "1.0"

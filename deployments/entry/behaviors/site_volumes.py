@@ -7,7 +7,7 @@ from deployments.rules.browsing import validate_file_path
 from deployments.storage.transfer.incoming import finalize_incoming_copy, open_incoming_copy
 from deployments.storage.volume.messages import VolumeFilesResponse
 from deployments.storage.volume.remote import messages
-from deployments.storage.volume.remote.selectors import list_hosted_volumes
+from deployments.storage.volume.remote.selectors import find_hosted_cache, list_hosted_volumes
 from deployments.storage.volume.removal import delete_volume
 from deployments.storage.volume.tickets import issue_volume_files_ticket
 from node.actors.registry import Call, behavior
@@ -39,15 +39,16 @@ def stored_list(call: Call, request: messages.StoredListRequest) -> messages.Sto
 
 @behavior(
     messages.DELETE,
-    request=messages.StoredName,
-    response=Done,
+    request=messages.DeleteRequest,
+    response=messages.Deleted,
     changes=True,
     audit="delete its volume {Name}",
 )
-def stored_delete(call: Call, request: messages.StoredName) -> Done:
+def stored_delete(call: Call, request: messages.DeleteRequest) -> messages.Deleted:
     """Delete a volume of the calling site with all its files. The request is refused while a job mounts it."""
-    delete_volume(_require_volume(call, request), call.invoker)
-    return Done(ok=True)
+    row = find_hosted_cache(call.invoker, request.peer, request.name) or _require_volume(call, request)
+    delete_volume(row, call.invoker)
+    return messages.Deleted(used_bytes=row.used_bytes)
 
 
 @behavior(

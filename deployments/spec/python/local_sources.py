@@ -96,8 +96,8 @@ class SourceFinder:
             yield from _build_sources(folder, folder / file, paths)
         elif file.endswith(".py") and file not in BUILD_FILES:
             block = self.parse_toml(find_script_block(self.reader.read_text(folder, file)) or "", file)
-            paths = _iter_table_paths({**block, "project": block}, is_member=True)
-            yield from _build_sources((folder / file).parent, folder / file, paths)
+            in_block = _iter_table_paths({**block, "project": block}, is_member=True)
+            yield from _build_sources((folder / file).parent, folder / file, in_block)
         elif file:
             yield from self._iter_package_sources(workspace, is_member=True)
             for member in self._list_members(workspace):
@@ -138,7 +138,7 @@ def iter_requirement_paths(lines: Iterable[str]) -> Iterator[str]:
 
 
 def _iter_table_paths(pyproject: Mapping[str, Any], *, is_member: bool) -> Iterator[str]:
-    """Of a package that is only a dependency, uv reads neither the groups nor the indexes."""
+    """uv reads neither the groups nor the indexes of a package that is only a dependency."""
     project, uv = get_table(pyproject, "project"), get_table(pyproject, "tool", "uv")
     poetry = get_table(pyproject, "tool", "poetry")
     lists = [project.get("dependencies"), *get_table(project, "optional-dependencies").values()]

@@ -28,6 +28,7 @@ from deployments.storage.volume.messages import (
     VolumeMount,
 )
 from deployments.storage.volume.remote import services as elsewhere
+from deployments.storage.volume.remote.caches import clear_remote_cache
 from deployments.storage.volume.selectors import (
     FILES,
     collect_volume_references,
@@ -43,6 +44,7 @@ from node.models import Node, Volume
 from node.peers.selectors.machines import MachineNames
 from node.peers.services.remote_nodes import resolve_any_site_node
 from node.selectors import find_node, node_named
+from node.volume.rules import JOB_CACHE_VOLUME
 
 SHOWN = 10
 
@@ -122,8 +124,12 @@ def volume_created(call: Call, request: VolumeCreateRequest) -> VolumeItem:
 def volume_delete(call: Call, request: VolumeDeleteRequest) -> VolumeDeleteResponse:
     """Delete a volume with all its files. The request is refused while a deployment mounts it or waits to.
 
-    The volume of a stopped deployment needs `Force`.
+    The volume of a stopped deployment needs `Force`. With a node of another site, `.job-cache` is the caller's cache.
     """
+    is_own_cache = request.name == JOB_CACHE_VOLUME and not (request.id or request.owner)
+    if is_own_cache and request.node and (node := _resolve_node(request.node)).site:
+        used_bytes = clear_remote_cache(call.invoker, node)
+        return VolumeDeleteResponse(ok=True, name=request.name, node=node.name, used_bytes=used_bytes)
     row = resolve_requested_volume(call, request)
     require_volume_permission(call.invoker, row, call.path)
     if not (request.id or request.owner):

@@ -14,8 +14,6 @@ from typing import Final
 from capabilities.rules.variables import parse_variables
 
 CACHE_PATH: Final = PurePosixPath("/.dms/cache")
-# An image that has one of these in its user's home brings its own models.
-MODEL_FOLDERS: Final = (".cache/huggingface/hub", ".cache/torch/hub")
 XDG: Final = "XDG_CACHE_HOME"
 
 
@@ -33,6 +31,20 @@ class ProgramCache:
     alternatives: tuple[str, ...] = ()
 
 
+# These libraries keep only their own downloads there.
+LIBRARY_CACHES: Final = (
+    ProgramCache("SCIKIT_LEARN_DATA", "scikit-learn", "scikit_learn_data"),
+    ProgramCache("GENSIM_DATA_DIR", "gensim", "gensim-data"),
+    ProgramCache("EASYOCR_MODULE_PATH", "easyocr", ".EasyOCR", ("MODULE_PATH",)),
+    ProgramCache("TIKTOKEN_CACHE_DIR", "tiktoken", alternatives=("DATA_GYM_CACHE_DIR",)),
+    ProgramCache("TFHUB_CACHE_DIR", "tensorflow-hub"),
+)
+# An image that has one of these in its user's home brings its own models.
+MODEL_FOLDERS: Final = (
+    ".cache/huggingface/hub",
+    ".cache/torch/hub",
+    *(cache.usual_folder for cache in LIBRARY_CACHES if cache.usual_folder),
+)
 PROGRAM_CACHES: Final = (
     ProgramCache("UV_CACHE_DIR", "uv", ".cache/uv", (XDG,)),
     ProgramCache("PIP_CACHE_DIR", "pip", ".cache/pip", (XDG,)),
@@ -47,6 +59,7 @@ PROGRAM_CACHES: Final = (
     # Inductor keeps Triton's files in its own folder, unless this variable is set.
     ProgramCache("TRITON_CACHE_DIR", "triton", ".triton/cache", ("TRITON_HOME", "TORCHINDUCTOR_CACHE_DIR")),
     ProgramCache("CUDA_CACHE_PATH", "cuda", ".nv/ComputeCache"),
+    *LIBRARY_CACHES,
 )
 
 

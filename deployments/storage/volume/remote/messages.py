@@ -6,6 +6,7 @@ from pydantic import ConfigDict, Field
 
 from deployments.rules.browsing import PATH_MAX, CopyWork, FileWork, SyncWork
 from node.actors.rules.message import Message
+from node.volume.person_keys import KEY_PATTERN
 
 LIST: Final = "/dms/deployment/volume/list"
 DELETE: Final = "/dms/deployment/volume/delete"
@@ -31,6 +32,25 @@ class StoredName(Message):
         pattern=NAME_PATTERN + r"|^\.copy-[0-9a-f]{32}$",
         description="With the key of its person, if any. A copy that will replace a volume is `.copy-<Key>`.",
     )
+
+
+class DeleteRequest(StoredName):
+    """A volume of the calling site, or the cache of one of its people."""
+
+    name: str = Field(
+        alias="Name",
+        pattern=NAME_PATTERN + rf"|^\.copy-[0-9a-f]{{32}}$|^\.job-cache\.{KEY_PATTERN}$",
+        description="With the key of its person, if any. A copy is `.copy-<Key>`, and a cache `.job-cache`.",
+    )
+
+
+class Deleted(Message):
+    """Nobody can mount it any more."""
+
+    model_config = ConfigDict(extra="ignore")
+
+    ok: bool = Field(True, alias="OK")
+    used_bytes: int = Field(0, alias="UsedBytes", ge=0, lt=2**62, description="The space that becomes free.")
 
 
 class StoredVolume(StoredName):

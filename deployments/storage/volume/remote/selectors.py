@@ -16,8 +16,10 @@ from deployments.spec.ensemble.model import Ensemble, VolumeSpec
 from deployments.spec.formats.bundle import MANAGED_VOLUMES
 from deployments.storage.volume.remote.messages import FILES
 from node.models import Node, Volume
+from node.volume.caches import list_caches
 from node.volume.person_keys import (
     append_person_key,
+    build_keeper_id,
     derive_keeper_folder,
     derive_person_key,
     split_person_key,
@@ -31,6 +33,17 @@ def list_hosted_volumes(site: Identity) -> QuerySet[Volume]:
     """Return the volumes that this site's nodes have for another site, without uploaded files and caches."""
     rows = Volume.objects.filter(owner=site, node__site="", delete_wanted=False)
     return rows.exclude(name__in=MANAGED_VOLUMES).select_related("node")
+
+
+def find_hosted_cache(site: Identity, peer_id: str, stored_name: str) -> Volume | None:
+    """Return the cache that a person of another site has on a node of this one, if the name is that of a cache."""
+    name, key = split_person_key(stored_name)
+    folder = derive_keeper_folder(build_keeper_id(site.did, key))
+    return (
+        list_caches()
+        .filter(name=name, owner=site, folder=folder, node__peer_id=peer_id, node__site="")
+        .first()
+    )
 
 
 def find_hosted_volume_refusal(site: Identity, volume_id: int) -> Refusal | None:

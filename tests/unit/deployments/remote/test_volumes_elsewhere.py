@@ -1,6 +1,7 @@
 """The orchestrator names, remembers and follows the volumes of its people at a provider."""
 
 from datetime import timedelta
+from functools import partial
 from typing import Any
 
 import pytest
@@ -22,6 +23,7 @@ from deployments.storage.volume.removal import delete_volume
 from node.actors.invocation import invoke
 from node.models import Volume
 from node.peers.rules.delivery import Unreachable
+from node.volume.caches import record_cache_use
 from node.volume.person_keys import (
     append_person_key,
     derive_keeper_folder,
@@ -244,3 +246,24 @@ def test_a_site_lists_browses_and_deletes_only_its_own_volumes(here: LocalSite) 
             assert refusal.value.code == "not_found"
         ask(path, Peer=here.node.peer_id, Name=f"v{site.pk}", **more)
     assert [row.owner for row in Volume.objects.filter(delete_wanted=True)] == [site]
+
+
+@across
+def test_a_site_clears_only_the_unused_cache_of_the_person_that_it_names(here: LocalSite) -> None:
+    site, other = (ensure_peer_identity(Sender().did) for _ in range(2))
+    grant_capabilities(here.node.identity, site.did, ["/dms/deployment"], timedelta(days=1))
+    folders = {}
+    for owner, key in ((site, "a" * 16), (site, "b" * 16), (other, "a" * 16)):
+        folders[owner, key[0]] = folder = derive_keeper_folder(f"{owner.did}#{key}")
+        record_cache_use(here.node, owner=owner, folder=folder, allocation_id="job", now=timezone.now())
+    request = {"Peer": here.node.peer_id, "Name": f".job-cache.{'a' * 16}"}
+    clear = partial(
+        invoke, identity=site, path=messages.DELETE, payload=request, source="peer", node=here.node
+    )
+
+    with pytest.raises(Refusal, match="is mounted"):
+        clear()
+    Volume.objects.update(charges={})
+    clear()
+
+    assert [row.folder for row in Volume.objects.filter(delete_wanted=True)] == [folders[site, "a"]]

@@ -36,6 +36,7 @@ def test_job_keeps_the_folders_that_its_variables_choose(variable: str, omitted:
     [
         ("/work", set()),
         ("/root/project", set()),
+        ("/root/scikit_learn_data", {"SCIKIT_LEARN_DATA"}),
         ("/root/.cache", BELOW_XDG),
         ("/root/.cache/huggingface", {"HF_HUB_CACHE"}),
         ("/root/.cache/torch/hub/checkpoints", {"TORCH_HOME"}),

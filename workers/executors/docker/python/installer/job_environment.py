@@ -18,6 +18,7 @@ from workers.executors.docker.python.installer.protocol import (
 )
 from workers.executors.docker.python.installer.shared_environment import (
     EDITABLES,
+    LIBRARY_SETTINGS,
     VERSIONS,
     get_site_packages,
 )
@@ -56,7 +57,7 @@ def _link_data_files(shared: Path) -> None:
 
     skipped = {
         get_site_packages(shared),
-        *(shared / name for name in (*VENV_FILES, BYTECODE, EDITABLES, VERSIONS)),
+        *(shared / name for name in (*VENV_FILES, BYTECODE, EDITABLES, LIBRARY_SETTINGS, VERSIONS)),
     }
     shutil.copytree(
         shared, JOB_ENVIRONMENT, ignore=list_skipped, copy_function=os.symlink, dirs_exist_ok=True

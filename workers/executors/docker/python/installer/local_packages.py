@@ -11,7 +11,6 @@ import re
 import shutil
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -24,7 +23,7 @@ from workers.executors.docker.python.installer.resolution import Resolution
 from workers.executors.docker.python.installer.shared_environment import (
     EDITABLES,
     get_site_packages,
-    sync_file_system,
+    keep_files,
 )
 from workers.executors.docker.python.installer.uv import VERSION_VARIABLES, Uv, write_requirements
 from workers.executors.docker.python.installer.uv_lock import UvLock
@@ -103,7 +102,7 @@ class LocalPackages:
             install(variables)
         outermost = [folder for folder in set(folders) if set(folders).isdisjoint(folder.parents)]
         if _has_only_pointers() and not any(_has_new_files(folder, began_at) for folder in outermost):
-            _keep_files(set(_iter_files(JOB_ENVIRONMENT)) - before, kept)
+            keep_files(set(_iter_files(JOB_ENVIRONMENT)) - before, JOB_ENVIRONMENT, kept)
 
 
 def _catch_refusal(install: Callable[[], None]) -> str:
@@ -135,17 +134,3 @@ def _has_new_files(folder: Path, since: float) -> bool:
 
 def _iter_files(folder: Path) -> Iterator[Path]:
     return (Path(parent, name) for parent, _, names in os.walk(folder) for name in names)
-
-
-def _keep_files(files: set[Path], kept: Path) -> None:
-    """Copy files of the job's environment into a folder that appears whole, or not at all."""
-    staged = kept.with_suffix(f".{os.urandom(8).hex()}")
-    with suppress(OSError):  # the disk is full, or another job was faster
-        staged.mkdir(parents=True)
-        for file in files:
-            copy = staged / file.relative_to(JOB_ENVIRONMENT)
-            copy.parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy(file, copy)
-        sync_file_system(staged)
-        staged.rename(kept)
-    shutil.rmtree(staged, ignore_errors=True)

@@ -25,6 +25,7 @@ from deployments.spec.python.pins import Pins
 from workers.executors.docker.python.installer import job_environment
 from workers.executors.docker.python.installer.cache_files import compute_cache_key, load_record, save_record
 from workers.executors.docker.python.installer.gpu_builds import describe_unused_gpu
+from workers.executors.docker.python.installer.library_folders import connect_library_folders
 from workers.executors.docker.python.installer.local_packages import LocalPackages
 from workers.executors.docker.python.installer.project import Project
 from workers.executors.docker.python.installer.protocol import (
@@ -99,6 +100,7 @@ def prepare_environment(order: Order, command: Sequence[str]) -> None:
     bytecode = job_environment.create_bytecode_folder(cache, shared.folder)
     os.environ.setdefault("PYTHONPYCACHEPREFIX", str(bytecode))
     os.environ.update({**job_environment.choose_progress_variables(versions), **os.environ})
+    connect_library_folders(cache, shared.folder, versions)
     if not shutil.which(command[0]):
         raise InstallError(f"{command[0]} is no executable file of the project, its packages or the image")
 

@@ -250,7 +250,11 @@ class Resolver:
         shared = [requirement for requirement in requirements if not requirement.is_local]
         LOCAL_OUTPUT.unlink(missing_ok=True)
         versions = [format_constraint(name, "==", version) for name, version in map_versions(shared).items()]
-        options = ["--constraints", write_requirements("versions", versions), f"--output-file={LOCAL_OUTPUT}"]
+        options: list[str | Path] = [
+            "--constraints",
+            write_requirements("versions", versions),
+            f"--output-file={LOCAL_OUTPUT}",
+        ]
         options += [f"--no-emit-package={requirement.name}" for requirement in shared]
         self._run_compile([*arguments, *options], variables)
         return shared + list_local_requirements(LOCAL_OUTPUT.read_text(encoding="utf-8"), LOCAL_OUTPUT.parent)

@@ -7,6 +7,7 @@ import json
 import os
 import shutil
 import sys
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -23,8 +24,9 @@ from workers.executors.docker.python.installer.uv import Uv, write_requirements
 from workers.executors.docker.python.installer.uv_project import UvProject
 
 ENVIRONMENTS: Final = "environments"
-# This folder of an environment keeps the editable packages of jobs.
+# These folders of an environment keep the editable packages of jobs, and the first settings of Ultralytics.
 EDITABLES: Final = "editables"
+LIBRARY_SETTINGS: Final = "settings"
 # This file is written last, so an environment that has it is complete.
 VERSIONS: Final = "versions.json"
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
@@ -107,7 +109,7 @@ class SharedEnvironment:
         self._replace_opencv(uv, versions)
         for other in self._list_recently_used()[:BYTECODE_SOURCES]:
             _link_bytecode(other, self.folder)
-        sync_file_system(self.folder)
+        _sync_file_system(self.folder)
         _write_durably(self.folder / VERSIONS, json.dumps(versions))
         begun.unlink()
 
@@ -178,7 +180,21 @@ def _write_durably(path: Path, text: str) -> None:
     staged.replace(path)
 
 
-def sync_file_system(folder: Path) -> None:
+def keep_files(files: Iterable[Path], top: Path, kept: Path) -> None:
+    """Copy files below `top` into a folder of the cache that appears whole, or not at all."""
+    staged = kept.with_suffix(f".{os.urandom(8).hex()}")
+    with suppress(OSError):  # the disk is full, or another job was faster
+        staged.mkdir(parents=True)
+        for file in files:
+            copy = staged / file.relative_to(top)
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(file, copy)
+        _sync_file_system(staged)
+        staged.rename(kept)
+    shutil.rmtree(staged, ignore_errors=True)
+
+
+def _sync_file_system(folder: Path) -> None:
     """Write all that the folder's file system has in memory to its disk."""
     import ctypes  # a job whose packages are cached needs no time for this
 
