@@ -251,7 +251,8 @@ class Client:
             max_runtime_s=arguments.parse_seconds("max_runtime", max_runtime),
             team=team,
         )
-        result_mappings = list(map(ResultMapping.parse, arguments.list_result_paths(results)))
+        result_paths = arguments.list_result_paths(results)
+        result_mappings = list(map(ResultMapping.parse, result_paths))
         if script:
             result_mappings = script.add_notebook_result(result_mappings)
         task = SingleTask(
@@ -278,7 +279,7 @@ class Client:
             move_after=arguments.parse_seconds("move_after", move_after, minimum=1),
         )
         if script:
-            inputs = dataclasses.replace(inputs, mappings=script.map_results(task.results, task))
+            inputs = dataclasses.replace(inputs, mappings=script.map_results(result_paths, task))
         submitter = Submitter(self._session, _refuse_price, price_accepted=accept_price)
         rerun = Rerun(resume, has_predecessors=bool(options.after), array_fields=array_fields)
         try:

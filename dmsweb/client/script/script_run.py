@@ -221,7 +221,7 @@ class ScriptRun:
         """Return the places of the named results. Without any, all that the task writes returns to the project."""
         if not texts and replace(task, has_upload=True).keeps_changes:
             return [ResultMapping.for_project(self.folder)]
-        return list(map(self.map_result, texts))
+        return self.add_notebook_result(list(map(self.map_result, texts)))
 
     @property
     def program(self) -> str:

@@ -208,6 +208,8 @@ def test_notebook_runs_in_its_folder_and_its_copy_is_a_result(site, top):
     from_command = site.ensemble
     assert from_command.metadata["name"] == "plot.ipynb -p rate 1"
     assert "/work/eda/plot.out.ipynb" in from_command.allocations["main"].results
+    script = ScriptRun.find(["eda/plot.ipynb"], ScriptOptions(), None)
+    assert script.map_results(["out"], Mock())[-1].here == top / "eda/plot.out.ipynb"
     Client(URL, "t").run("eda/plot.ipynb", "-p rate 1", with_packages="rich", results="out")
     assert site.ensemble == from_command
 
