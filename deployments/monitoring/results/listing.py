@@ -50,7 +50,7 @@ class ResultFile:
     name: str
     size_bytes: int
     changed_at: datetime
-    # What an earlier run had left at this path. Only a search tells.
+    # The content that an earlier run had left at this path. Only the files of a search have it.
     given: GivenContent | None = None
 
     @property
