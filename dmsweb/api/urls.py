@@ -94,7 +94,7 @@ v1 = [
     path("comparison/", ComparisonView.as_view(), name="comparison"),
     path("code/", ReproductionView.as_view(), name="code"),
     path("code/archive/", CodeArchiveView.as_view(), name="code-archive"),
-    path("code/difference/", CodeDifferenceView.as_view(), name="code-difference-api"),
+    path("code/difference/", CodeDifferenceView.as_view(), name="code-difference"),
     *router.urls,
     # All other paths below /api/v1/ are behaviors, or do not exist.
     path("<path:path>", BehaviorView.as_view(), name="behavior"),

@@ -105,6 +105,8 @@ def test_fetched_code_brings_its_versions_to_the_next_job(lab):
     job = lab.run(PROJECT | {"pyproject.toml": pyproject})
     Allocation.objects.update(pins=dump_pins(PINS))
     files = fetch_files(lab, job.deployment_id)
+    page = lab.people.client("bob").get(f"/deployments/{job.deployment_id}/")
+    assert f"/api/v1/code/archive/?run={job.deployment_id}" in page.text
 
     for_uv = [line for line in files[VERSIONS_FILE].splitlines() if not line.startswith("#")]
     assert for_uv == ["numpy==2.2.1", "torch==2.9.1"]
