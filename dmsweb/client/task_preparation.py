@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import NamedTuple
 
 from capabilities.rules.refusal import Refusal
 from deployments.spec.ensemble.job_defaults import RUN_FOLDER
@@ -11,7 +12,7 @@ from dmsweb.client import answers
 from dmsweb.client.errors import InvalidArgument
 from dmsweb.client.files.repository import RepositoryUpload
 from dmsweb.client.files.results.mapping import ResultMapping
-from dmsweb.client.files.selection.upload import SelectedUpload
+from dmsweb.client.files.selection.upload import SelectedUpload, UploadOptions
 from dmsweb.client.files.upload import prepare_upload
 from dmsweb.client.history.database import open_history
 from dmsweb.client.history.jobs import JobRecord, save_job
@@ -73,6 +74,11 @@ class Rerun:
     has_predecessors: bool
     array_fields: Mapping[str, object] | None = None
 
+    @property
+    def kind(self) -> Kind:
+        """Whether it is a job or an array."""
+        return Kind.JOB if self.array_fields is None else Kind.ARRAY
+
 
 @dataclass(frozen=True, slots=True)
 class PreparedTask:
@@ -125,60 +131,44 @@ def prepare_task(
     """
     script, is_name_chosen = inputs.script, bool(task.name)
     array_fields = rerun.array_fields if rerun else None
-    if inputs.include and inputs.folder is None:
-        raise InvalidArgument("--include needs a script or --upload")
-    if script:
-        require_current_site(session)
-        task = script.complete_task(task)
-    else:  # a script has asked the site already, which checks it below
-        require_valid_ensemble(render_ensemble(task))
-    selection = task.build_upload_options(inputs.include)
-    words = (
-        _expand_grid_words(selection.command, array_fields) if array_fields is not None else selection.command
-    )
-    if script:
-        script.require_paths_in_job(task, words, options.list_mounts())
-        if line := script.describe_other_start():
-            session.output.log(line)
-    elif list(words) != list(selection.command):
-        require_current_site(session)
-    selection = replace(selection, command=words)
-
+    task, selection = _complete_task(session, task, inputs, options, array_fields or {})
     identity = RunIdentity.derive(task, inputs.folder, inputs.secret_values, is_name_chosen=is_name_chosen)
     if array_fields is not None:
         identity = identity.narrow_to_array(task, array_fields, options.after)
     has_results = bool(task.results or task.has_upload) and not task.sleep_after
-    can_continue = rerun is not None and bool(
-        script or (is_name_chosen and has_results and array_fields is None)
-    )
+    is_named_job = is_name_chosen and has_results and not identity.is_array
+
     with ExitStack() as lock:
-        prepared, known = PreparedTask("", script), None
-        if rerun and can_continue:
+        earlier = _EarlierWork()
+        if rerun and (script or is_named_job):
             task = replace(task, metadata=identity.build_metadata())
             lock.push(lock_command(session, identity.key))
-            prepared, known = _find_work_to_continue(session, prepared, identity, task, rerun)
+            earlier = _find_work_to_continue(session, identity, task, rerun)
+
         upload: SelectedUpload | RepositoryUpload | None = None
+        record, machines = None, ""
         if script:
             submission = ScriptSubmission(
                 submitter=submitter,
                 script=script,
                 options=options,
-                known=known or fetch_previous_job(session, identity),
-                previous=prepared.previous,
-                kind=Kind.SCHEDULE if rerun is None else Kind.ARRAY if identity.is_array else Kind.JOB,
+                known=earlier.known or fetch_previous_job(session, identity),
+                previous=earlier.job,
+                kind=rerun.kind if rerun else Kind.SCHEDULE,
                 resume=rerun is None or rerun.resume,
             )
             task, upload, record = submission.prepare(task, selection, inputs.mappings)
-            prepared = replace(prepared, record=record, machines=submission.choose_machines(record))
+            machines = submission.choose_machines(record)
         elif inputs.folder is not None:
             upload = prepare_upload(session, inputs.folder, selection)
 
-        if isinstance(
-            inputs.folder, Path
-        ):  # `compare` finds the runs of a project by it, also those of a sweep
-            task = replace(task, metadata={**task.metadata, RUN_FOLDER: encode_folder(inputs.folder)})
-        if isinstance(upload, SelectedUpload):
-            task = replace(task, metadata={**task.metadata, **describe_earlier_results(session, upload)})
+        selected = upload if isinstance(upload, SelectedUpload) else None
+        if selected:  # `compare` finds the runs of a project by its folder, also those of a sweep
+            labels = {
+                RUN_FOLDER: encode_folder(selected.folder),
+                **describe_earlier_results(session, selected),
+            }
+            task = replace(task, metadata={**task.metadata, **labels})
         if not (disk or task.sleep_after):  # a service keeps its files, so it keeps a fixed limit
             task = replace(task, uses_free_disk=True)
         submitter.check_ensemble(render_ensemble(task), options)
@@ -186,30 +176,65 @@ def prepare_task(
         ensemble = (
             render_ensemble(task) if upload is None else upload_task_folder(session, task, upload, disk=disk)
         )
-        selected = upload if isinstance(upload, SelectedUpload) else None
-        return replace(prepared, ensemble=ensemble, upload=selected, lock=lock.pop_all())
+        return PreparedTask(
+            ensemble, script, selected, earlier.job, earlier.array_id, record, machines, lock.pop_all()
+        )
+
+
+def _complete_task(
+    session: SiteSession,
+    task: SingleTask,
+    inputs: TaskInputs,
+    options: DeploymentOptions,
+    array_fields: Mapping[str, object],
+) -> tuple[SingleTask, UploadOptions]:
+    """Return the task as it will run, and the options of its upload. Refuse what cannot work."""
+    script = inputs.script
+    if inputs.include and inputs.folder is None:
+        raise InvalidArgument("--include needs a script or --upload")
+    if script:
+        require_current_site(session)
+        task = script.complete_task(task)
+    else:  # the site checks that of a script with its price
+        require_valid_ensemble(render_ensemble(task))
+    selection = task.build_upload_options(inputs.include)
+    words = _expand_grid_words(selection.command, array_fields)
+    if script:
+        script.require_paths_in_job(task, words, options.list_mounts())
+        if line := script.describe_other_start():
+            session.output.log(line)
+    elif words != list(selection.command):
+        require_current_site(session)
+    return task, replace(selection, command=words)
+
+
+class _EarlierWork(NamedTuple):
+    """The site's response about earlier runs, and the job or the array that a run continues."""
+
+    known: answers.PreviousJobResponse | None = None
+    job: PreviousJob | None = None
+    array_id: str = ""
 
 
 def _find_work_to_continue(
-    session: SiteSession, prepared: PreparedTask, identity: RunIdentity, task: SingleTask, rerun: Rerun
-) -> tuple[PreparedTask, answers.PreviousJobResponse]:
-    """Return the task with the job or array that it continues, and the site's response. Raises Refusal."""
+    session: SiteSession, identity: RunIdentity, task: SingleTask, rerun: Rerun
+) -> _EarlierWork:
+    """Raises Refusal if that work has not ended."""
     resume = rerun.resume and not task.fresh_results
-    if identity.is_array:
-        known = (fetch_settled_job if resume else fetch_previous_job)(session, identity)
-        return replace(
-            prepared, previous_array_id=find_array_to_continue(identity, known) if resume else ""
-        ), known
+    if identity.is_array and not resume:
+        return _EarlierWork()
     known = fetch_settled_job(session, identity)
-    previous = find_job_to_continue(session, identity, known, task.results, resume=resume)
-    if previous and rerun.has_predecessors:
-        detail = f"{previous.name} ({previous.id[:8]}) has not finished, and cannot wait for other work again"
+    if identity.is_array:
+        return _EarlierWork(known, array_id=find_array_to_continue(identity, known))
+    job = find_job_to_continue(session, identity, known, task.results, resume=resume)
+    if job and rerun.has_predecessors:
+        detail = f"{job.name} ({job.id[:8]}) has not finished, and cannot wait for other work again"
         hint = "leave out --after to continue it, or add --no-resume to start over"
         raise Refusal("job_unfinished", detail, status=409, hint=hint)
-    return replace(prepared, previous=previous), known
+    return _EarlierWork(known, job)
 
 
 def _expand_grid_words(words: Sequence[str], array_fields: Mapping[str, object]) -> list[str]:
     """Return the words that the tasks of an array get, so that the paths which a grid names travel, too."""
     axes = array_fields.get("Grid")
-    return ParameterGrid.parse(axes if isinstance(axes, list) else ()).expand_words(words)
+    return ParameterGrid.parse(axes).expand_words(words) if isinstance(axes, list) else list(words)

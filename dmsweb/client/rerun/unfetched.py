@@ -5,12 +5,12 @@ from typing import Final
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.client import answers
-from dmsweb.client.files.results.downloader import ResultsDownloader
 from dmsweb.client.history.jobs import JobRecord, find_job
 from dmsweb.client.instances import fetch_instances
 from dmsweb.client.reporting import join_first
 from dmsweb.client.session import SiteSession
 from dmsweb.client.time_limit import compute_deadline
+lazy from dmsweb.client.files.results.downloader import ResultsDownloader
 
 # Results may still be on their way from a lender. A job that continues has them anyway, so it waits only briefly.
 FINISHED_WAIT_S: Final = 600.0

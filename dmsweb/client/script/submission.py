@@ -12,12 +12,12 @@ from dmsweb.client.files.selection.upload import SelectedUpload, UploadOptions
 from dmsweb.client.history.jobs import JobRecord, find_job
 from dmsweb.client.rerun.previous_job import PreviousJob
 from dmsweb.client.rerun.superseded import list_superseded_paths
+from dmsweb.client.rerun.unfetched import bring_missing_results
 from dmsweb.client.script.lender import Lender, predict_lender
 from dmsweb.client.script.project_upload import RunCircumstances, select_project_upload
 from dmsweb.client.script.script_run import ScriptRun
 from dmsweb.client.single_task import SingleTask, render_ensemble
 from dmsweb.client.submission import DeploymentOptions, Submitter
-lazy from dmsweb.client.rerun.unfetched import bring_missing_results
 
 
 class Kind(Enum):
