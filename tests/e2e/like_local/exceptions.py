@@ -1,6 +1,6 @@
 """All that the test knows of `dms run`: where it may differ from a local run. Each exception is one method.
 
-Sequences avoid the others: they write no code or credentials, stay inside the project and with one owner's machines,
+Sequences avoid the others: they write no code or credentials, stay inside the project and on one site's machines,
 and have no packages, signals, sweeps or `--no-resume`.
 """
 
@@ -15,10 +15,11 @@ from tests.e2e.like_local.sequence import Command, is_within
 
 @dataclass
 class FailedJob:
-    """What a job has written, and the local files that have stayed although it has deleted them."""
+    """What a job has written, the files that have stayed although it has deleted them, and the folder afterwards."""
 
     written: Tree = field(default_factory=dict)
     deleted: Tree = field(default_factory=dict)
+    folder: Tree = field(default_factory=dict)
 
 
 @dataclass(frozen=True)
@@ -43,10 +44,11 @@ class Exceptions:
     `kept_texts` must be in `.dms-results`. `has_conflict` says that the last run has met a second writer.
     """
 
-    def __init__(self, dmsignore: Iterable[str]) -> None:
+    def __init__(self, dmsignore: Iterable[str], *, is_lent: bool) -> None:
         self.kept_texts: set[str] = set()
         self.has_conflict = False
-        self._dmsignore = tuple(dmsignore)
+        self._dmsignore, self._is_lent = tuple(dmsignore), is_lent
+        self._replaced_own_files: set[str] = set()
         self._results: Tree = {}
         self._failed_jobs: dict[Command, FailedJob] = {}
 
@@ -54,11 +56,14 @@ class Exceptions:
 
     def select_job_files(self, command: Command, folder: Tree, ignored: Set[str]) -> Tree:
         self._results = {path: entry for path, entry in self._results.items() if path in folder}
+        self._replaced_own_files &= folder.keys()
+        at_home = {
+            path for path in ignored if self._is_own_file(path) or self._is_withheld_from_lender(path, folder)
+        }
         files = {
             path: entry
             for path, entry in folder.items()
-            if not self._is_private(path)
-            and (not self._is_own_ignored_file(path, ignored) or self._is_named(path, command, folder))
+            if not self._is_private(path) and (path not in at_home or self._is_named(path, command, folder))
         }
         return self._continue_failed_job(command, folder, files)
 
@@ -66,9 +71,16 @@ class Exceptions:
         """Credentials and what `.dmsignore` names stay at home. The judge's `.git` lies outside its folder."""
         return any(fnmatchcase(path, pattern) for pattern in (CREDENTIAL, *self._dmsignore))
 
-    def _is_own_ignored_file(self, path: str, ignored: Set[str]) -> bool:
+    def _is_own_file(self, path: str) -> bool:
         """The person's own files that Git ignores stay at home. A result travels, also after an edit."""
-        return path in ignored and path not in self._results
+        return path not in self._results
+
+    def _is_withheld_from_lender(self, path: str, folder: Tree) -> bool:
+        """Ignored data that was made at home goes to no other owner without a question.
+
+        That includes a result which has replaced the person's own file, once they have edited it again.
+        """
+        return self._is_lent and path in self._replaced_own_files and folder[path] != self._results[path]
 
     @staticmethod
     def _is_named(path: str, command: Command, folder: Tree) -> bool:
@@ -81,7 +93,9 @@ class Exceptions:
         """A continued job has its newest state, including its deletions, except where the folder has changed since."""
         job = self._failed_jobs.get(command, FailedJob())
         job.deleted = {path: entry for path, entry in job.deleted.items() if folder.get(path) == entry}
-        job.written = {path: entry for path, entry in job.written.items() if path in folder}
+        job.written = {
+            path: entry for path, entry in job.written.items() if folder.get(path) == job.folder.get(path)
+        }
         return {path: entry for path, entry in (job.written | files).items() if path not in job.deleted}
 
     # What comes back
@@ -97,6 +111,7 @@ class Exceptions:
             if self._is_deleted_here(path, folder):
                 self._keep_local_file(folder.pop(path))
                 del self._results[path]
+                self._replaced_own_files.discard(path)
             elif path in changes.uploaded:
                 job.deleted[path] = changes.uploaded[path]
         for path, entry in sorted(changes.list_written().items()):
@@ -104,10 +119,13 @@ class Exceptions:
             job.written[path] = entry
             if folder.get(path) != entry:
                 place = self._avoid_second_writer(path, changes, folder, job_id)
+                if place in folder and place not in self._results:
+                    self._replaced_own_files.add(place)
                 for replaced in [other for other in folder if is_within(other, place)]:
                     self._keep_local_file(folder.pop(replaced), replacement=entry)
                 folder[place] = self._results[place] = entry
         if exit_code:
+            job.folder = folder
             self._failed_jobs[command] = job
         return folder
 

@@ -27,7 +27,7 @@ __all__ = ["sites"]
 VARIABLE = "DMS_LIKE_LOCAL"
 SIDE_BY_SIDE = 3
 SEQUENCES_BETWEEN_CLEANUPS = 30
-SHRINKING_S = 240
+SHRINKING_S = 120
 
 
 def choose_seeds(first: int, ci_count: int, full_count: int) -> range:
@@ -63,8 +63,8 @@ def format_failure(seed: int, sequence: Sequence, difference: Difference) -> str
     return f"{VARIABLE}={seed}:1\n{played.format_reproduction()}\n{difference.report}\n"
 
 
-def check_sequences(site: Site, seeds: range) -> None:
-    play = partial(find_difference, site)
+def check_sequences(site: Site, seeds: range, *, is_lent: bool) -> None:
+    play = partial(find_difference, site, is_lent=is_lent)
     failures: dict[int, Difference] = {}
     with ThreadPoolExecutor(SIDE_BY_SIDE) as pool:
         for batch in batched(seeds, SEQUENCES_BETWEEN_CLEANUPS, strict=False):
@@ -82,10 +82,10 @@ def check_sequences(site: Site, seeds: range) -> None:
 
 
 def test_run_on_the_own_site_matches_a_local_run(site: Site) -> None:
-    check_sequences(site, OWN_SITE_SEEDS)
+    check_sequences(site, OWN_SITE_SEEDS, is_lent=False)
 
 
 def test_run_on_another_site_matches_a_local_run(sites: tuple[Site, Site]) -> None:
     borrower, lender = sites
     lender.cli("machines", "allow", "images", f"python:{PYTHON_VERSION}")
-    check_sequences(borrower, OTHER_SITE_SEEDS)
+    check_sequences(borrower, OTHER_SITE_SEEDS, is_lent=True)

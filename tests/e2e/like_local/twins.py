@@ -32,9 +32,9 @@ class Difference:
     report: str
 
 
-def find_difference(site: Site, sequence: Sequence) -> Difference | None:
+def find_difference(site: Site, sequence: Sequence, *, is_lent: bool) -> Difference | None:
     with tempfile.TemporaryDirectory(prefix="dms-twins-") as parent:
-        twins = Twins(site, sequence, Path(parent).resolve())
+        twins = Twins(site, sequence, Path(parent).resolve(), is_lent=is_lent)
         for number, run in enumerate(sequence.runs, 1):
             if report := twins.compare_run(run):
                 return Difference(number, report)
@@ -44,11 +44,11 @@ def find_difference(site: Site, sequence: Sequence) -> Difference | None:
 class Twins:
     """The judge's folder, and the one in which `dms run` is typed."""
 
-    def __init__(self, site: Site, sequence: Sequence, parent: Path) -> None:
+    def __init__(self, site: Site, sequence: Sequence, parent: Path, *, is_lent: bool) -> None:
         self._site, self._sequence, self._parent = site, sequence, parent
         self._judged = ProjectFolder(parent / "uv" / PROJECT_NAME, parent / "uv.git")
         self._tested = ProjectFolder(parent / "dms" / PROJECT_NAME, parent / "dms" / PROJECT_NAME / ".git")
-        self._exceptions = Exceptions(sequence.dmsignore)
+        self._exceptions = Exceptions(sequence.dmsignore, is_lent=is_lent)
         for folder in (self._judged, self._tested):
             folder.create_project(sequence)
 
