@@ -9,8 +9,9 @@ from urllib.parse import unquote_to_bytes
 from capabilities.rules.variables import parse_variables
 from deployments.spec.formats.archives import END, build_entry_header, round_up_to_blocks
 from deployments.spec.formats.entries import FILE, ROOT, BundleEntry, decode_file_name
-from deployments.spec.python.dependencies import PYPROJECT, READ_MAX_BYTES
+from deployments.spec.python.dependencies import READ_MAX_BYTES
 from deployments.spec.python.local_path import LOCAL_PATH_VARIABLE
+from deployments.spec.python.local_sources import PYPROJECT
 from deployments.spec.python.versions_file import VERSIONS_FILE, format_versions_file
 from deployments.storage.code.rules.commands import RepeatCommands, RepeatedJob
 from deployments.storage.code.selectors import CodeVersion

@@ -9,8 +9,8 @@ from typing import Final
 from capabilities.rules.variables import drop_variables
 from deployments.spec.ensemble.fields.allocations import AllocationSpec
 from deployments.spec.ensemble.job_defaults import UNBUFFERED
-from deployments.spec.python.dependencies import PYPROJECT
 from deployments.spec.python.local_path import LOCAL_PATH_VARIABLE, encode_local_paths
+from deployments.spec.python.local_sources import PYPROJECT
 from deployments.spec.python.pins import Pins
 from deployments.spec.python.versions_file import VERSIONS_FILE
 
