@@ -57,4 +57,6 @@ class SubmittedJob:
         code = watcher.follow_until_exit(remove)
         for hint in prepared.explain_failure(watcher.failure_output) if watcher.failure_output else ():
             session.output.log(f"hint: {hint}")
+        if prepared.upload and (hint := prepared.upload.explain_replaced_omissions(session.home, self.id)):
+            session.output.log(f"hint: {hint}")
         return code

@@ -42,7 +42,7 @@ def describe_changes_since(session: SiteSession, job_id: str, version: int) -> s
         return ""
     names = [format_file_name(file["path"]) for file in difference["files"][:NAMED_MAX]]
     more = f" and {unnamed:,} more" if (unnamed := difference["total"] - len(names)) else ""
-    return f"changed: {', '.join(names)}{more}" if names else "no file has changed"
+    return f"changed: {', '.join(names)}{more}" if names else "none of your own files has changed"
 
 
 def iter_changed_files(session: SiteSession, job: answers.DeploymentDetail) -> Iterator[str]:

@@ -138,7 +138,10 @@ class _ProjectSelector:
 
     def _report_earlier_runs(self, sent_results: Iterable[str]) -> None:
         own = {path for path in sent_results if self._find_script(self._results[path]) == self._run.script}
-        if tops := sorted(set(_map_to_topmost(own).values())):
+        # An empty folder has nothing from which a script could continue.
+        if tops := sorted(
+            {top for path, top in _map_to_topmost(own).items() if self._results[path].stamp != FOLDER}
+        ):
             self._session.output.log(
                 f"this run finds what the script wrote earlier: {self._list_paths(tops)}; --no-resume starts over"
             )

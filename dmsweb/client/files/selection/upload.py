@@ -28,7 +28,7 @@ from dmsweb.client.files.selection.report import (
 )
 from dmsweb.client.history.database import open_history
 from dmsweb.client.history.notes import FolderNotes
-from dmsweb.client.history.results import FOLDER, Result, ResultHistory
+from dmsweb.client.history.results import FOLDER, Overlap, Result, ResultHistory
 from dmsweb.client.reporting import NAMED_MAX, join_first
 from dmsweb.client.session import SiteSession
 from dmsweb.home import Home
@@ -92,6 +92,28 @@ class SelectedUpload:
         names = ", ".join(map(format_file_name, paths))
         return (
             f"{names} stayed at home; if the job needs that, add {format_include_options(self.folder, paths)}"
+        )
+
+    def explain_replaced_omissions(self, home: Home, job_id: str) -> str:
+        """Return how to send the own files that stayed at home, and that the job's results have replaced.
+
+        A script that misses its input often makes or downloads another one, and need not fail.
+        """
+        omitted = tuple(f"{omission.path}/" for omission in self.selection.omissions)
+        with open_history(home) as history:
+            results = ResultHistory(history).load(self.folder.resolve())
+        paths = [
+            path
+            for path, result in sorted(results.items())
+            if result.producer.job_id == job_id
+            and result.overlap is Overlap.REPLACED
+            and f"{path}/".startswith(omitted)
+        ][:NAMED_MAX]
+        if not paths:
+            return ""
+        return (
+            f"the job did not get your {', '.join(map(format_file_name, paths))}; "
+            f"if it should read that, move it back and add {format_include_options(self.folder, paths)}"
         )
 
 

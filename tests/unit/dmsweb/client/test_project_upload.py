@@ -87,6 +87,27 @@ def test_ignored_results_travel_but_not_the_own_files_beside_them(laptop, capfd)
     assert "data/gone" not in laptop.send()
 
 
+def test_empty_folder_is_not_named_as_an_earlier_result(laptop, capfd):
+    laptop.receive("a", "train.py", "runs/")
+    assert (laptop.top / "runs").is_dir()
+
+    laptop.select()
+
+    assert "wrote earlier" not in capfd.readouterr().err
+
+
+def test_hint_names_a_replaced_file_that_the_job_did_not_get(laptop):
+    write_files(laptop.top, {"data/input.txt": "own", "data/other.txt": "own", "log.txt": "own"})
+    upload = laptop.select()
+    laptop.receive("a", "train.py", "data/input.txt=downloaded", "data/train.bin=1", "log.txt=new")
+
+    assert upload.explain_replaced_omissions(laptop.session.home, "a") == (
+        "the job did not get your data/input.txt; "
+        "if it should read that, move it back and add --include data/input.txt"
+    )
+    assert not upload.explain_replaced_omissions(laptop.session.home, "b")
+
+
 def test_own_file_that_takes_its_place_again_does_not_go_to_a_lender(laptop):
     write_files(laptop.top, {"data/labels": "private"})
     laptop.receive("a", "train.py", "data/labels=theirs", site=FRIEND.did)
