@@ -11,6 +11,7 @@ _NAME: Final = "letters, digits, dots, - and _, beginning with a letter or digit
 PATTERN_DESCRIPTIONS: Final = {
     r"^[A-Za-z0-9][A-Za-z0-9_.-]{0,127}$": f"up to 128 {_NAME}",
     r"^[A-Za-z0-9][A-Za-z0-9_.-]{0,127}$|^\.copy-[0-9a-f]{32}$": f"up to 128 {_NAME}",
+    r"^[A-Za-z0-9][A-Za-z0-9_.-]{0,127}$|^\.copy-[0-9a-f]{32}$|^\.job-cache\.[0-9a-f]{16}$": f"up to 128 {_NAME}",
     r"^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$": f"up to 63 {_NAME}",
     r"^(?:[\w@+][\w.@+:-]{0,159}/)?[A-Za-z0-9][A-Za-z0-9._-]{0,62}$": f"NAME or OWNER/NAME, with up to 63 {_NAME}",
     r"^([A-Za-z0-9][A-Za-z0-9._-]*)?$": _NAME,

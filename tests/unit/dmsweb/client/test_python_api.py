@@ -87,14 +87,15 @@ def test_wrong_arguments_are_refused_before_any_request(
 
 
 def test_arguments_of_other_python_types_reach_the_request(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    post = Mock(side_effect=lambda _submitter, request: request)
+    post = Mock()
     monkeypatch.setattr(Client, "_submit_job", post)
     monkeypatch.setattr("dmsweb.client.client.Submitter", Mock())
     run: Any = Client(url, "token").run
-    request = run(
+    run(
         "alpine", [Path("train"), 3, b"x"], disk=2, user=0, gpu=True, ports=8080, workdir=Path("/src"),
         volumes=None, deadline="10m", max_runtime=timedelta(hours=1), stop_timeout="30s",
     )  # fmt: skip
+    _, request = post.call_args.args
     allocation = json.loads(request["Ensemble"])["allocations"]["main"]
     expected = {
         "cmd": ["train", "3", "x"],

@@ -69,7 +69,7 @@ ACTED_ON = {
     "allocations.*.max_runtime": ("deployments/services/stop.py", "spec__max_runtime"),
     "allocations.*.results": ("workers/storage/results/saving.py", "parsed_spec.results"),
     "allocations.*.superseded": ("workers/storage/results/restoring.py", "spec.superseded"),
-    "allocations.*.keep_changes": ("workers/storage/results/changes.py", "parsed_spec.keep_changes"),
+    "allocations.*.keep_changes": ("workers/storage/results/changes.py", "spec.keep_changes"),
     "allocations.*.fresh_results": ("deployments/spec/ensemble/fields/allocations.py", "self.fresh_results"),
     "allocations.*.move_after": ("deployments/operations/move/offline_jobs.py", ".move_after_ns"),
     "sleep_after": ("deployments/operations/sleep/services.py", "load_sleep_timeout_s"),
