@@ -118,7 +118,7 @@ class BundleFetcher:
 
     def _report_progress(self) -> None:
         present_mib = min(self._present_bytes, self._total_bytes) // MIB
-        if self._total_bytes and present_mib != self._reported_mib:
+        if self._total_bytes >= MIB and present_mib != self._reported_mib:
             self._reported_mib = present_mib
             self.report(f"fetching files: {present_mib} of {self._total_bytes // MIB} MiB")
 
