@@ -228,6 +228,14 @@ def test_run_first_brings_the_results_of_its_last_job_and_names_other_ones(site:
     assert [(project / name).exists() for name in "bc"] == [False, True]
 
 
+def test_attaching_shows_only_the_output_since_the_last_run(site: Site, project: Path) -> None:
+    write_files(project, {"fix.py": "print('old'); assert False"})
+    site.cli("run", "--name", "fix", "fix.py", check=False)
+    write_files(project, {"fix.py": "print('new')"})
+    site.cli("run", "--detach", "--name", "fix", "fix.py")
+    assert site.cli("deployments", "wait", "fix", "--attach").stdout == "new\n"
+
+
 def test_one_of_two_equal_commands_starts(site: Site, project: Path) -> None:
     write_files(project, {"wait.py": "import time; time.sleep(600)"})
     with Client(site.url, site.token, home=site.home) as client, ThreadPoolExecutor() as threads:

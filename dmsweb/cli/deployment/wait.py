@@ -37,7 +37,7 @@ class WaitResult(TypedDict):
 @click.option(
     "--attach",
     is_flag=True,
-    help="Print the output of a job from its beginning, and exit with its exit code, as run does. "
+    help="Print the output of a job since its last run command, and exit with its exit code, as run does. "
     "A script's results return to its project. Ctrl-C does not stop the job.",
 )
 @click.option(
@@ -61,7 +61,8 @@ def wait(
         documents = [session.deployment(key) for key in deployments]
     key = documents[0]["id"]
     mappings = list(map(ResultMapping.parse, results))
-    if attach and not results and (record := find_job(session.home, key)):
+    record = find_job(session.home, key) if attach else None
+    if record and not results:
         mappings = list(record.mappings)
     downloader = ResultsDownloader(session, mappings) if mappings else None
     if (attach or results) and len(documents[0]["ensemble"]["V1"]["allocations"]) > 1:
@@ -70,7 +71,14 @@ def wait(
         )
     if attach:
         left_s = None if timeout is None else deadline - time.monotonic()
-        watcher = RunWatcher(session, key, left_s, results=downloader, stop_policy=StopPolicy.NONE)
+        watcher = RunWatcher(
+            session,
+            key,
+            left_s,
+            results=downloader,
+            stop_policy=StopPolicy.NONE,
+            past_attempts=record.past_attempts if record else None,
+        )
         session.exit(watcher.follow_until_exit(remove=False))
     items = [_wait_for_end(session, document, timeout, deadline) for document in documents]
     session.show({"items": items}, lambda out: None)

@@ -2,7 +2,7 @@
 
 import json
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from pathlib import Path
 
@@ -26,6 +26,8 @@ class JobRecord:
     starts_over: bool = False
     # `run` has kept it on the person's own machines, although no option asked for that.
     is_kept_at_home: bool = False
+    # The last attempt of each instance before that upload, by its log's address.
+    past_attempts: Mapping[str, int] | None = None
     # The last attempt whose results have reached the `mappings`.
     arrived_attempt: int | None = None
     is_downloading: bool = False

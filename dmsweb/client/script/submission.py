@@ -74,6 +74,7 @@ class ScriptSubmission:
             uploaded_at=uploaded_at,
             starts_over=starts_over,
             is_kept_at_home=bool(upload.private_results) and self._may_use_lenders,
+            past_attempts=self.previous.attempts if self.previous else None,
             arrived_attempt=0,
         )
         task = replace(task, metadata={**task.metadata, **script.describe_commit(upload)})
