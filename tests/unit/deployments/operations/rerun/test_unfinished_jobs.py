@@ -55,7 +55,15 @@ def post_page(scene: Scene, path: str, **data: object) -> Any:
 
 def test_previous_job_is_the_callers_with_the_same_name_folder_and_command(scene: Scene) -> None:
     key = run_job(scene, "failing")
-    assert find_previous(scene) == {"ID": key, "Version": 1, "Ended": True, "Stopping": False}
+    assert find_previous(scene) == {
+        "ID": key,
+        "Version": 1,
+        "Ended": True,
+        "Stopping": False,
+        "LastID": key,
+        "Unfetched": [],
+        "HasLenders": False,
+    }
     assert find_previous(scene, Command="")["ID"] == key
     others = [{"Name": "other"}, {"Folder": "/other"}, {"Folder": ""}, {"Command": "other"}]
     for request in [*others, {"who": scene.bob}, {"who": scene.root}]:
