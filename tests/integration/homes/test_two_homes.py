@@ -16,7 +16,6 @@ from tests.support.homes import open_terminal, pool_homes_behind_routers
 from tests.support.live.training import (
     EXAMPLE,
     PYTHON_WITH_WHEELS,
-    README_SCRIPT,
     copy_image,
     install_card,
     read_readme_command,
@@ -37,9 +36,7 @@ def list_visible_programs(site: BedSite, *names: str) -> set[str]:
 @pytest.mark.ci
 @pytest.mark.timeout(600)
 def test_readme_trains_the_example_in_another_home(tmp_path: Path) -> None:
-    project = shutil.copytree(
-        EXAMPLE, (tmp_path / README_SCRIPT).parent, ignore=shutil.ignore_patterns("out")
-    )
+    project = shutil.copytree(EXAMPLE, tmp_path / "training", ignore=shutil.ignore_patterns("out"))
     with pool_homes_behind_routers("nat,symmetric", {}, "--bare") as homes:
         (lender,) = homes.lenders
         copy_image(lender, PYTHON_WITH_WHEELS)
@@ -49,7 +46,7 @@ def test_readme_trains_the_example_in_another_home(tmp_path: Path) -> None:
         )
         assert programs == {"sh", "nft"}
 
-        with open_terminal(homes.laptop, tmp_path, *read_readme_command(README_SCRIPT)) as terminal:
+        with open_terminal(homes.laptop, project, *read_readme_command()) as terminal:
             assert terminal.process.wait(TRAINING_S) == 0, terminal.screen.read_text()
             output = terminal.screen.read_text()
         shown = homes.laptop.site.cli("show", homes.wait_for_job()).stdout

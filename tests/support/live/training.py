@@ -19,8 +19,7 @@ from tests.support.python_jobs import PYTHON_FOR_TORCH
 from tests.support.require import ROOT
 from tests.support.services import wait_for
 
-README_SCRIPT = "examples/training/train.py"
-EXAMPLE = (ROOT / README_SCRIPT).parent
+EXAMPLE = ROOT / "examples/training"
 PACKAGES = PyPI((TORCH, "numpy", "lightning==2.6.*"), UNUSED_OF_TORCH)
 # Python's image, with a folder of wheels in the place of the index.
 PYTHON_WITH_WHEELS = replace(
