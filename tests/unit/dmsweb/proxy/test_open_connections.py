@@ -19,11 +19,14 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity, Token
 from capabilities.services import grant_capabilities
 from deployments.access.browse import responses
+from deployments.access.exec.services import EXEC
 from deployments.access.open.visits import ensure_web_address, issue_visit_ticket, redeem_visit_ticket
 from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.billing.cost.views import tables
 from deployments.models import Array, ExecSession, WebAddress
 from deployments.remote.services.grants import revoke_ensemble_access
+from deployments.selectors import deployment_get
+from deployments.storage.code import api as code_api
 from deployments.storage.volume.remote import messages as stored
 from dmsweb.accounts.models import ApiToken
 from dmsweb.accounts.roles import assign_role
@@ -67,6 +70,7 @@ SERVED_BY = {
     "volume file": "deployments/access/browse/responses.py",
     "results": "deployments/storage/results/views.py",
     "array results": "deployments/pages/arrays/results.py",
+    "code": "deployments/storage/code/api.py",
     "costs": "deployments/billing/cost/views/tables.py",
     "upload": "dmsweb/api/uploads.py",
     "service stream": "dmsweb/proxy/middleware.py",
@@ -120,6 +124,7 @@ class Site(ShareScene):
             "volume file": ("http", f"{volume}/files/content/?path=/a", own),
             "results": ("http", f"{api}/results/", own),
             "array results": ("http", f"/deployments/arrays/{self.array.pk}/results/", login),
+            "code": ("http", f"/api/v1/code/archive/?run={self.deployment.pk}", own),
             "costs": ("http", "/costs/?as=csv", login),
             "upload": ("http", uploads.PATH, own | {"content-type": uploads.CONTENT_TYPE.decode()}, "POST"),
             "service stream": ("http", "/", self._visit(HTTP_PORT)),
@@ -166,7 +171,13 @@ async def played(monkeypatch: pytest.MonkeyPatch, tmp_path: Any) -> AsyncIterato
             yield "month"
             await asyncio.Event().wait()
 
+    def find_code(identity: Any, key: str) -> SimpleNamespace:
+        job = deployment_get(identity, key, to=EXEC)
+        return SimpleNamespace(job=job, version=job.version)
+
     monkeypatch.setattr(tables, "stream_text_file", endless)
+    monkeypatch.setattr(code_api, "get_code_version", find_code)
+    monkeypatch.setattr(code_api, "pack_code", lambda code: iter([b"code"]))
     monkeypatch.setattr(live, "_get_publisher", lambda: SimpleNamespace(announce=announce))
     monkeypatch.setattr(middleware, "GATE", gate.VisitGate())
     monkeypatch.setattr(watch, "SHORT_S", 0.0)
