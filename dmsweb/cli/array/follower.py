@@ -83,7 +83,7 @@ def follow_new_array(
         raise
     if remove and follower.has_stray_results:
         command = f"{DMS} deployments array delete {follower.key[:8]}"
-        session.output.log(f"the array stays, because not all has come back: {command} deletes it")
+        session.output.log(f"the array stays, because not all has come back; once you have that: {command}")
     elif remove and code == EXIT_DONE:
         if follower.into and follower.into.is_dir():
             flush_folder(follower.into.resolve())  # the site's copy is deleted next

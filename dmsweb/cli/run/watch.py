@@ -436,7 +436,7 @@ class RunWatcher:
             )
         ):
             self._progress.log(
-                f"the deployment stays, because not all has come back: {DMS} delete {self._key[:8]} deletes it"
+                f"the deployment stays, because not all has come back; once you have that: {DMS} delete {self._key[:8]}"
             )
             return
         try:
