@@ -18,6 +18,10 @@ from workers.executors.docker.python.installer.job_environment import choose_pro
 from workers.executors.docker.python.installer.project import Project
 from workers.executors.docker.python.installer.protocol import Order, Report, Step
 from workers.executors.docker.python.installer.resolution import Resolution, parse_requirements
+from workers.executors.docker.python.installer.shared_environment import SharedEnvironment
+from workers.executors.docker.python.installer.uv import Uv
+from workers.executors.docker.python.installer.uv_lock import UvLock
+from workers.executors.docker.python.installer.uv_project import UvProject
 from workers.executors.docker.python.jobs import read_report
 from workers.executors.docker.python.rules import describe_progress
 from workers.executors.docker.python.runtime import list_runtime_files
@@ -154,3 +158,17 @@ def test_installer_needs_only_its_own_files_and_python_3_8():
 def test_site_is_installed_with_the_uv_that_its_jobs_get():
     locks = [(ROOT / name).read_text() for name in ("requirements.txt", "requirements/uv.txt")]
     assert len({re.search(r"^uv==(\S+)", lock, re.MULTILINE)[1] for lock in locks}) == 1
+
+
+def test_members_of_a_workspace_without_a_lock_do_not_share_an_environment(tmp_path):
+    write_files(tmp_path, {"pyproject.toml": '[tool.uv.workspace]\nmembers = ["train", "plot"]'})
+    for name in ("train", "plot"):
+        write_files(tmp_path / name, {"pyproject.toml": f'[project]\nname = "{name}"'})
+
+    def locate_environment(member: str) -> Path:
+        project = Project(Order("/cache", "report", str(tmp_path / member), "pyproject.toml"))
+        uv_project = UvProject(project, Uv(project.folder), tmp_path)
+        resolution = Resolution(uv_lock=UvLock("the lock of all members"))
+        return SharedEnvironment(tmp_path, project, uv_project, resolution).folder
+
+    assert locate_environment("train") == locate_environment("train") != locate_environment("plot")

@@ -49,7 +49,9 @@ class SharedEnvironment:
         self._resolution = resolution
         self._requirements = resolution.group_shared_by_index()
         locks = (project.has_pylock and project.digest, resolution.uv_lock.text, resolution.replaced)
-        choices = (project.list_selection_options(), project.settings, self._list_own_wheels())
+        # The members of a workspace have the same lock, and uv installs the one in whose folder it runs.
+        member = os.path.relpath(project.folder, project.workspace)
+        choices = (member, project.list_selection_options(), project.settings, self._list_own_wheels())
         self.folder = cache / ENVIRONMENTS / compute_cache_key(self._requirements, locks, choices)
 
     def _list_own_wheels(self) -> list[tuple[str, int, float]]:
