@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.entries import BundleEntry
+from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, BundleEntry
 
 if TYPE_CHECKING:
     from workers.storage.files.store import BundleStore
@@ -42,11 +42,18 @@ def iter_rebuilt_chunks(
         if all(content in files for content in contents.values()):
             members = (files[contents[offset]] for offset in sorted(contents))
             with suppress(Refusal):
-                yield b"".join(_read_file(source, entry) for source, entry in members)
+                yield _join_files(members)
 
 
-def _read_file(source: BundleStore, entry: BundleEntry) -> bytes:
-    return b"".join(source.content(entry))
+def _join_files(files: Iterable[tuple[BundleStore, BundleEntry]]) -> bytes:
+    """Return their content; nothing if it is no chunk. A list may name one large file any number of times."""
+    joined = bytearray()
+    for source, entry in files:
+        for piece in source.content(entry):
+            joined += piece
+            if len(joined) > BUNDLE_CHUNK_BYTES:
+                return b""
+    return bytes(joined)
 
 
 def _iter_recent_entries(

@@ -11,7 +11,7 @@ from typing import Any
 import psutil
 import pytest
 
-from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, SMALL_BYTES
+from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, FILE, FOLDER, ROOT, SMALL_BYTES, BundleEntry
 from dmsweb.client.files import downloaded_hashes
 from dmsweb.client.files.downloaded_hashes import DownloadedHashes
 from dmsweb.client.files.selection.upload import UploadOptions, select_upload
@@ -20,7 +20,9 @@ from tests.support.results import build_version, pack_files
 from tests.support.storage.file_store import FakeStoreNode, read_files
 from tests.support.storage.upload_site import Played
 from workers.storage.cache.results import UPLOADS_AWAITED, ResultsCache, StoreWithCachedResults
+from workers.storage.files.bundle_builder import store_folder_bundle
 from workers.storage.files.fetcher import BundleFetcher
+from workers.storage.files.small_files import iter_rebuilt_chunks
 from workers.storage.results.store import ResultsStore
 
 pytestmark = pytest.mark.slow
@@ -128,3 +130,14 @@ def test_cache_keeps_results_while_uploads_have_them(laptop: Laptop, tmp_path: P
     (laptop.folder / "model").unlink()
     fetch_edits()
     assert cache.size < len(RESULTS["model"])
+
+
+def test_false_list_cannot_make_a_store_join_large_files_in_memory(tmp_path: Path) -> None:
+    store, top, shared = ResultsStore(tmp_path), BundleEntry(ROOT, FOLDER, 0o755), "0" * 64
+    chunk = store.add(bytes(BUNDLE_CHUNK_BYTES))
+    large = BundleEntry(b"large", FILE, 0o644, 4 * BUNDLE_CHUNK_BYTES, (chunk,) * 4)
+    store.commit_bundle(store_folder_bundle(store, [top, large]).digest)
+    small = [BundleEntry(b"%d" % at, FILE, 0o644, 1, (chunk,), within=(shared, at)) for at in range(3)]
+    digest = store_folder_bundle(store, [top, *small]).digest
+
+    assert sum(map(len, iter_rebuilt_chunks(store, digest, {shared}, [store]))) <= BUNDLE_CHUNK_BYTES
