@@ -5,7 +5,6 @@ import json
 import posixpath
 from collections import defaultdict
 from collections.abc import Collection, Iterable
-from itertools import islice
 from pathlib import PurePosixPath
 from typing import Final
 
@@ -42,9 +41,8 @@ def find_stray_paths(engine: Engine, document: Container, given: Collection[str]
         added = [change["Path"] for change in changes or () if change["Kind"] == ADDED]
         places, withheld = group_added_paths(added, foreign, variables.get("HOME", ""))
         # The engine would follow a link, perhaps to a credential.
-        kept = (place for place in places if _fetch_link_target(engine, container, place) == "")
-        first = tuple(islice(kept, PLACES_MAX))
-        return StrayPaths(first, tuple(withheld), has_more=next(kept, None) is not None)
+        kept = (place for place in places[:PLACES_MAX] if _fetch_link_target(engine, container, place) == "")
+        return StrayPaths(tuple(kept), tuple(withheld), has_more=len(places) > PLACES_MAX)
 
 
 def group_added_paths(added: Iterable[str], foreign: Iterable[str], home: str) -> tuple[list[str], list[str]]:
