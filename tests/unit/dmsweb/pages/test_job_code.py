@@ -27,6 +27,7 @@ from deployments.storage.results.job_folder import JobFolderReader
 from deployments.storage.results.versions import record_results
 from dmsweb.backup.rows import collect_uploaded_files
 from dmsweb.client.job_code import format_code_difference
+from node.workers.rules import HOST_VARIABLE
 from tests.support.archives import TIME, make_archive
 from tests.support.deployments.arrays import ask
 from tests.support.deployments.uploaded_jobs import UPLOADED_S, Lab
@@ -96,6 +97,13 @@ def test_code_of_each_version_outlasts_its_upload_until_the_job_is_deleted(lab, 
     assert any(upload in name for name in collect_uploaded_files(settings.DMS_HOME.root))
 
     Deployment.objects.update(delete_wanted=True)
+    expire_uploads(monkeypatch)
+    assert store.size == 0
+
+
+def test_worker_node_lets_its_copy_of_the_code_expire(lab, monkeypatch):
+    store = get_upload_store(lab.run(PROJECT).owner)
+    monkeypatch.setenv(HOST_VARIABLE, "host")
     expire_uploads(monkeypatch)
     assert store.size == 0
 
