@@ -98,14 +98,14 @@ class RepeatedJob:
         return [
             *(("--python", official[1]) if official else ("--image", image)),
             *self._list_package_options(),
-            *([] if command[0].endswith(".py") else ["--project"]),
+            *([] if "".join(command[:1]).endswith(".py") else ["--project"]),
             *command,
         ]
 
     def _list_command_words(self) -> list[str]:
         """Return the command, in which the paths into the project begin in the working directory."""
-        words = list(self.spec.workload.cmd)
-        if words[0] == "python" and "".join(words[1:2]).endswith(".py"):
+        words = [*filter(None, self.spec.workload.entrypoint), *self.spec.workload.cmd]
+        if words[:1] == ["python"] and "".join(words[1:2]).endswith(".py"):
             del words[0]
         return list(map(self._translate_word, words))
 

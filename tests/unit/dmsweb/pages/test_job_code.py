@@ -144,6 +144,14 @@ def test_commands_repeat_the_options_of_the_job(lab):
     )
 
 
+@pytest.mark.parametrize(
+    ("entrypoint", "last_word"), [(["python", "train.py"], "train.py"), ([], "--project")]
+)
+def test_script_without_cmd_has_a_command_to_repeat_it(lab, entrypoint, last_word):
+    job = lab.run(PROJECT, entrypoint=entrypoint, command=[])
+    assert lab.get("code", run=job.deployment_id)["dms_words"][-1] == last_word
+
+
 def test_code_needs_the_right_to_read_files_and_an_earlier_version_that_to_change_them(lab):
     key = lab.run(FIXED, continues=lab.run(PROJECT, image="failing")).deployment_id
     charlie = lab.people.client("charlie")
