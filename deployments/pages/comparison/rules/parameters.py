@@ -14,6 +14,7 @@ from deployments.pages.comparison.rules.goals import split_name_words
 from deployments.spec.ensemble.job_defaults import UNBUFFERED
 from deployments.spec.ensemble.redaction import HIDDEN
 from deployments.spec.ensemble.workload.model import Workload
+from deployments.spec.formats.input_report import REPORT_VARIABLE
 from deployments.spec.python.local_path import LOCAL_PATH_VARIABLE
 
 OPTION: Final = re.compile(r"--?([A-Za-z][\w.-]*)(?:=(.*))?", re.DOTALL)
@@ -21,7 +22,7 @@ OPTION: Final = re.compile(r"--?([A-Za-z][\w.-]*)(?:=(.*))?", re.DOTALL)
 ASSIGNMENT: Final = re.compile(r"\+{0,2}([A-Za-z_][\w./@-]*)=(.*)", re.DOTALL)
 SHELLS: Final = frozenset({"sh", "bash"})
 FLAG_VALUE: Final = "true"
-SITE_VARIABLES: Final = frozenset({INDEX, COUNT, UNBUFFERED, LOCAL_PATH_VARIABLE})
+SITE_VARIABLES: Final = frozenset({INDEX, COUNT, UNBUFFERED, LOCAL_PATH_VARIABLE, REPORT_VARIABLE})
 # Only the last word of a name counts for these, because max_tokens and pad_token_id are no secrets.
 SECRET_ENDINGS: Final = ("token", "key", "pass", "pwd", "auth", "credential", "credentials")
 SECRET_PARTS: Final = ("secret", "password", "passwd", "passphrase")

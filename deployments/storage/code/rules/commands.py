@@ -9,6 +9,7 @@ from typing import Final
 from capabilities.rules.variables import drop_variables
 from deployments.spec.ensemble.fields.allocations import AllocationSpec
 from deployments.spec.ensemble.job_defaults import UNBUFFERED
+from deployments.spec.formats.input_report import REPORT_VARIABLE
 from deployments.spec.python.local_path import LOCAL_PATH_VARIABLE, encode_local_paths
 from deployments.spec.python.local_sources import PYPROJECT
 from deployments.spec.python.pins import Pins
@@ -84,7 +85,7 @@ class RepeatedJob:
 
     def _list_variables(self) -> list[str]:
         """Return those that the next `run` does not set by itself."""
-        environment = drop_variables(self.spec.workload.environment, [LOCAL_PATH_VARIABLE])
+        environment = drop_variables(self.spec.workload.environment, [LOCAL_PATH_VARIABLE, REPORT_VARIABLE])
         return [entry for entry in environment if entry != f"{UNBUFFERED}=1"]
 
     def _build_image_words(self) -> list[str]:

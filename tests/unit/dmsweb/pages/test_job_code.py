@@ -152,6 +152,12 @@ def test_script_without_cmd_has_a_command_to_repeat_it(lab, entrypoint, last_wor
     assert lab.get("code", run=job.deployment_id)["dms_words"][-1] == last_word
 
 
+def test_variable_for_piped_input_is_neither_repeated_nor_compared(lab):
+    keys = [lab.run(PROJECT, stdin=stdin).deployment_id for stdin in (True, False)]
+    assert "--env" not in lab.get("code", run=keys[0])["dms_words"]
+    assert lab.get("comparison", run=keys)["parameters"] == []
+
+
 def test_code_needs_the_right_to_read_files_and_an_earlier_version_that_to_change_them(lab):
     key = lab.run(FIXED, continues=lab.run(PROJECT, image="failing")).deployment_id
     charlie = lab.people.client("charlie")
