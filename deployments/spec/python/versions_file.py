@@ -24,7 +24,7 @@ _OWN_SOURCE: Final = re.compile(r"^# from its own source: (\S+) (\S+)(?: (\S+))?
 # As in `name @ https://..`, or in `name = { index = "private" }` of uv and Poetry.
 _SOURCE_IN_PROJECT: Final = re.compile(
     r"""(?<![\w.-])([\w.-]{1,100})(?:\[[\w, -]*\])?["']? *"""
-    r"""(?:@ *\w+[:+]|= *\[?[\s#]*\{[^}]{0,300}\b(?:url|index|source) *=)"""
+    r"""(?:@ *\w+[:+]|= *+\[?[\s#]*\{[^}]{0,300}\b(?:url|index|source) *=)"""
 )
 
 

@@ -4,6 +4,7 @@ import io
 import json
 import shlex
 import tarfile
+import time
 from dataclasses import replace
 
 import pytest
@@ -20,7 +21,7 @@ from deployments.spec.ensemble.workload.python import PythonEnvironment
 from deployments.spec.formats.archives import open_chunk_stream
 from deployments.spec.formats.results import AttemptResults
 from deployments.spec.python.pins import Pins
-from deployments.spec.python.versions_file import VERSIONS_FILE
+from deployments.spec.python.versions_file import VERSIONS_FILE, format_versions_file
 from deployments.storage.code.rules import retention
 from deployments.storage.files.services import get_upload_store
 from deployments.storage.results.job_folder import JobFolderReader
@@ -121,6 +122,12 @@ def test_fetched_code_brings_its_versions_to_the_next_job(lab):
     versions = {"numpy": "2.2.1", "torch": "2.9.1", "own": "1"}
     assert load_pins(lab.run(files).pins) == replace(PINS, versions=versions)
     assert lab.run(files | {VERSIONS_FILE: "numpy==1"}).pins is None
+
+
+def test_spaces_in_a_dependency_file_cost_no_quadratic_time():
+    began_s = time.process_time()
+    format_versions_file(PINS, "own =" + " " * 100_000)
+    assert time.process_time() - began_s < 1
 
 
 def test_commands_repeat_the_options_of_the_job(lab):
