@@ -96,6 +96,7 @@ def test_trainer_downloads_once_and_continues_without_its_index(tmp_path: Path) 
             downloads = index_log.read_text(), hub_log.read_text()
             assert "torch-" in downloads[0] and "model.safetensors" in downloads[1]
             laptop.site.cli("delete", homes.wait_for_job())
+            shutil.rmtree(project / "out")  # or the next run would continue from its last checkpoint
 
             with open_terminal(laptop, project, "run", "--detach", *COMMAND[1:]) as terminal:
                 assert terminal.process.wait(TRAINING_S) == 0, terminal.screen.read_text()
