@@ -5,13 +5,14 @@ Names are compared in lower case, because many file systems do so.
 
 import os
 import re
-from collections.abc import Collection, Iterator, Mapping, Set
+from collections.abc import Collection, Mapping, Set
 from dataclasses import dataclass
 from itertools import accumulate
 from typing import Final, Self
 from urllib.parse import quote, unquote
 
 from deployments.spec.formats.entries import FILE, FOLDER, BundleEntry, decode_file_name
+from deployments.spec.formats.paths import iter_path_prefixes
 from deployments.spec.python.images import VERSION_FILE
 
 # `.pth` is missing on purpose: outside of an environment, such a file is a checkpoint of PyTorch.
@@ -72,10 +73,10 @@ class EarlierResultPaths:
     @classmethod
     def collect(cls, sent: Collection[str], results: Set[str]) -> Self:
         """Return the fewest paths that have those `sent` paths which are `results`, and none of the others."""
-        folders = {above for path in sent for above in _iter_tops(path) if above != path}
+        folders = {above for path in sent for above in iter_path_prefixes(path) if above != path}
         leaves = {path for path in sent if path not in folders}
-        own = {above for path in leaves - results for above in _iter_tops(path)}
-        tops = (next(top for top in _iter_tops(path) if top not in own) for path in leaves & results)
+        own = {above for path in leaves - results for above in iter_path_prefixes(path)}
+        tops = (next(top for top in iter_path_prefixes(path) if top not in own) for path in leaves & results)
         return cls(frozenset(filter(None, tops)))
 
     @classmethod
@@ -96,9 +97,4 @@ class EarlierResultPaths:
         return {EARLIER_RESULTS: " ".join(words[:count])} if count else {}
 
     def __contains__(self, path: bytes) -> bool:
-        return bool(self.tops) and not self.tops.isdisjoint(_iter_tops(decode_file_name(path)))
-
-
-def _iter_tops(path: str) -> Iterator[str]:
-    """Yield the folders above a path, the outermost first, and then the path."""
-    return accumulate(path.split("/"), "{}/{}".format)
+        return bool(self.tops) and not self.tops.isdisjoint(iter_path_prefixes(decode_file_name(path)))

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.rules.units import GIB
+from deployments.spec.formats.paths import iter_path_prefixes
 from deployments.spec.formats.selection.arguments import drop_bare_words
 from deployments.spec.formats.selection.model import Reason, Selection
 from dmsweb.client.files.listing import Listings
@@ -150,12 +151,11 @@ class _ProjectSelector:
 
     def _confirm_bare_paths(self, selection: Selection, paths: Collection[str]) -> set[str]:
         """Return those of the paths that are meant as paths. It matters only where Git ignores some of their files."""
-        omitted = [
-            f"{omission.path}/" for omission in selection.omissions if omission.reasons == Reason.GITIGNORE
-        ]
+        omitted = {omission.path for omission in selection.omissions if omission.reasons == Reason.GITIGNORE}
+        incomplete = {prefix for path in omitted for prefix in iter_path_prefixes(path)}
         answers = self._notes.load(IS_PATH) if paths else {}
         for path in sorted(set(paths) - answers.keys()):
-            if not any(other.startswith(f"{path}/") or f"{path}/".startswith(other) for other in omitted):
+            if path not in incomplete and omitted.isdisjoint(iter_path_prefixes(path)):
                 continue
             name, word = format_file_name(path), format_file_name(posixpath.basename(path))
             answer = self._run.ask(f"The word {word} may mean {name}, which Git ignores. Send it?")
@@ -179,7 +179,7 @@ class _ProjectSelector:
         groups: dict[str, list[str]] = {}
         for path, top in _map_to_topmost(ignored).items():
             is_private = not self._results[path].is_from_lender(f"{self._folder}/{path}")
-            if is_private and allowed.isdisjoint(_iter_path_and_above(path)):
+            if is_private and allowed.isdisjoint(iter_path_prefixes(path)):
                 groups.setdefault(top, []).append(path)
         return {
             top: paths
@@ -242,9 +242,3 @@ def _map_to_topmost(paths: Collection[str]) -> dict[str, str]:
     for path in sorted(paths):
         tops[path] = tops.get(posixpath.dirname(path), path)
     return tops
-
-
-def _iter_path_and_above(path: str) -> Iterable[str]:
-    while path:
-        yield path
-        path = posixpath.dirname(path)

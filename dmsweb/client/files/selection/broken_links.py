@@ -5,6 +5,7 @@ import posixpath
 import stat
 from pathlib import Path
 
+from deployments.spec.formats.paths import iter_path_prefixes
 from deployments.spec.formats.selection.model import Reason, Selection
 from dmsweb.client.files.listing import Listings
 from dmsweb.client.files.selection.named_paths import find_link_target
@@ -19,12 +20,11 @@ def report_broken_links(output: Reporter, folder: Path, selection: Selection, li
     if not targets:
         return
     pairs = [f"{format_file_name(link)} -> {format_file_name(target)}" for link, target in targets.items()]
-    below = {f"{target}/" for target in targets.values()}
+    needed = {prefix for target in targets.values() for prefix in iter_path_prefixes(target)}
     omitted = [
         omission.path
         for omission in selection.omissions
-        if Reason.CREDENTIAL not in omission.reasons
-        and any(target.startswith(f"{omission.path}/") for target in below)
+        if Reason.CREDENTIAL not in omission.reasons and omission.path in needed
     ]
     output.warn(
         f"the targets of these links stay at home: {join_first(pairs, str)}",

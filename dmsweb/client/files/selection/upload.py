@@ -2,7 +2,7 @@
 
 import posixpath
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -10,6 +10,7 @@ from pathlib import Path
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from deployments.spec.formats.paths import iter_path_prefixes
 from deployments.spec.formats.selection.model import Reason, Selection, SelectionRequest
 from deployments.spec.formats.selection.select import select_files
 from dmsweb.client.files.listing import Listings
@@ -99,7 +100,7 @@ class SelectedUpload:
 
         A script that misses its input often makes or downloads another one, and need not fail.
         """
-        omitted = tuple(f"{omission.path}/" for omission in self.selection.omissions)
+        omitted = {omission.path for omission in self.selection.omissions}
         with open_history(home) as history:
             results = ResultHistory(history).load(self.folder.resolve())
         paths = [
@@ -107,7 +108,7 @@ class SelectedUpload:
             for path, result in sorted(results.items())
             if result.producer.job_id == job_id
             and result.overlap is Overlap.REPLACED
-            and f"{path}/".startswith(omitted)
+            and not omitted.isdisjoint(iter_path_prefixes(path))
         ][:NAMED_MAX]
         if not paths:
             return ""
@@ -152,13 +153,14 @@ def _withhold_results(
     folder: Path, request: SelectionRequest, results: Mapping[str, Result]
 ) -> SelectionRequest:
     """Keep unedited results at home, unless an argument names something in them, and not just the place for output."""
-    named = tuple(
-        f"{path}/"
+    named = {
+        path
         for path in request.arguments & results.keys()
         if results[path].stamp != FOLDER or posixpath.dirname(path) in results
-    )
+    }
     unedited = (path for path, result in results.items() if result.is_expendable(folder / path))
-    return replace(request, withheld_results={path for path in unedited if not f"{path}/".startswith(named)})
+    withheld = {path for path in unedited if named.isdisjoint(iter_path_prefixes(path))}
+    return replace(request, withheld_results=withheld)
 
 
 def select_requested_files(
@@ -193,12 +195,11 @@ def announce_upload(
     if line := describe_omissions(folder, [omissions[path] for path in reasons]):
         session.output.log(line)
 
-    own = selection.ignored - upload.earlier_results
-    sizes = {
-        argument: [selection.sent[path] for path in own if f"{path}/".startswith(f"{argument}/")]
-        for argument in (sorted(arguments) if own else ())
-    }
-    amounts = {path: f"{len(files)} {sum(files)}" for path, files in sizes.items() if files}
+    sizes = defaultdict[str, list[int]](list)
+    for path in selection.ignored - upload.earlier_results:
+        for argument in filter(arguments.__contains__, iter_path_prefixes(path)):
+            sizes[argument].append(selection.sent[path])
+    amounts = {path: f"{len(files)} {sum(files)}" for path, files in sorted(sizes.items())}
     if sent := notes.list_new(SENT, amounts):
         names = join_first(
             sent, lambda path: f"{format_file_name(path)} ({format_byte_size(sum(sizes[path]))})"

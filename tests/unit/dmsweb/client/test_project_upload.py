@@ -9,10 +9,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from deployments.spec.formats.selection.model import Selection
 from dmsweb.cli.common.output import Output
-from dmsweb.client.files.selection.upload import UploadOptions
+from dmsweb.client.files.selection.upload import SelectedUpload, UploadOptions, announce_upload
 from dmsweb.client.history.database import FILE, open_history
 from dmsweb.client.history.jobs import JobRecord, find_job, save_job
+from dmsweb.client.history.notes import FolderNotes
 from dmsweb.client.history.results import read_stamp
 from dmsweb.client.rerun import superseded
 from dmsweb.client.script import project_upload
@@ -164,6 +166,16 @@ def test_ignored_results_of_own_machines_go_to_a_lender_only_after_a_question(
     assert len(laptop.questions) == questions
     assert ("add --include data, or --own-machines" in capfd.readouterr().err) == (answer is None)
     assert "data/private" in laptop.send(lender=FRIEND, include=["data"])
+
+
+def test_pattern_that_names_many_ignored_files_takes_linear_time(laptop, capfd):
+    paths = {f"data/{number}.jpg" for number in range(20_000)}
+    upload = SelectedUpload(laptop.top, Selection(dict.fromkeys(paths, 1), ignored=paths), UploadOptions())
+    began_at = time.process_time()
+    with open_history(laptop.session.home) as history:
+        announce_upload(laptop.session, upload, FolderNotes(history, laptop.top), paths)
+    assert time.process_time() - began_at < 5
+    assert "Git ignores it: data/0.jpg (1 B), data/1.jpg" in capfd.readouterr().err
 
 
 def test_large_results_are_named_before_they_first_travel(laptop, monkeypatch, capfd):
