@@ -182,7 +182,7 @@ def _receive_archive(
         )
         return totals, left_out
     destination = Destination(_resolve_target(path, target))
-    origin = Origin(producer=Producer(job["deployment_id"]), path=normalize_from_root(path))
+    origin = Origin(producer=Producer(job["deployment_id"], site=job["site"]), path=normalize_from_root(path))
     with stage_download(destination, origin.path) as area:
         totals, left_out = stage_archive(area, archive, session.output, on_progress)
         place_download(session, area, origin, destination)

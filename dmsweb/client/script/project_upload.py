@@ -77,12 +77,12 @@ class _ProjectSelector:
             self._results = {
                 path: result for path, result in self._results.items() if result.producer.job_id in own_jobs
             }
-        self._request = build_selection_request(folder, options)
+        self._request = build_selection_request(folder, options, self._results)
         self._listings: Listings = {}
 
     def select(self) -> SelectedUpload:
         bare_paths = self._request.arguments - find_named_paths(
-            self._folder, drop_bare_words(self._options.command), self._options
+            self._folder, drop_bare_words(self._options.command), self._options, self._results
         )
         withheld = self._list_results_to_start_without() if self._run.starts_over else set()
         self._request = replace(

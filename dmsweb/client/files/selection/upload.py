@@ -1,5 +1,6 @@
 """Selects the files of a folder in which a command is going to work."""
 
+import os
 import posixpath
 import time
 from collections import Counter, defaultdict
@@ -19,6 +20,7 @@ from dmsweb.client.files.selection.local_folder import LocalFolder
 from dmsweb.client.files.selection.named_paths import (
     add_link_targets,
     find_argument_paths,
+    find_link_target,
     require_included_paths,
     split_shell_words,
 )
@@ -123,7 +125,7 @@ def select_upload(session: SiteSession, folder: Path, options: UploadOptions) ->
     listings: Listings = {}
     with open_history(session.home, session.output) as history:
         results = ResultHistory(history).load(folder.resolve())
-        request = _withhold_results(folder, build_selection_request(folder, options), results)
+        request = _withhold_results(folder, build_selection_request(folder, options, results), results)
         selection = select_requested_files(folder, options, request, listings)
         upload = SelectedUpload(folder, selection, options, listings, results.keys() & selection.sent.keys())
         announce_upload(session, upload, FolderNotes(history, folder.resolve()), request.arguments)
@@ -134,17 +136,18 @@ def select_upload_files(home: Home, folder: Path, options: UploadOptions) -> Sel
     """Return what `select_upload` would send, without a word about it. Raises Refusal."""
     with open_history(home) as history:
         results = ResultHistory(history).load(folder.resolve())
-    request = _withhold_results(folder, build_selection_request(folder, options), results)
+    request = _withhold_results(folder, build_selection_request(folder, options, results), results)
     return select_requested_files(folder, options, request)
 
 
-def build_selection_request(folder: Path, options: UploadOptions) -> SelectionRequest:
-    """Return the paths that the options name. Raises InvalidArgument."""
+def build_selection_request(
+    folder: Path, options: UploadOptions, results: Mapping[str, Result]
+) -> SelectionRequest:
+    """Return the paths that the options name in a folder with these earlier results. Raises InvalidArgument."""
+    included = {*require_included_paths(folder, options.include), *options.required}
     return SelectionRequest(
-        included=add_link_targets(
-            folder, {*require_included_paths(folder, options.include), *options.required}
-        ),
-        arguments=find_named_paths(folder, options.command, options),
+        included=_follow_links(folder, included, results),
+        arguments=find_named_paths(folder, options.command, options, results),
         uses_dockerignore=options.uses_dockerignore,
     )
 
@@ -173,11 +176,37 @@ def select_requested_files(
     return select_files(LocalFolder(folder, only, listings=listings), request)
 
 
-def find_named_paths(folder: Path, words: Sequence[str], options: UploadOptions) -> set[str]:
+def find_named_paths(
+    folder: Path, words: Sequence[str], options: UploadOptions, results: Mapping[str, Result]
+) -> set[str]:
     """Return the existing paths that the words name, with the targets of their links."""
-    return add_link_targets(
-        folder, find_argument_paths(folder, words, mount=options.mount, workdir=options.workdir)
-    )
+    paths = find_argument_paths(folder, words, mount=options.mount, workdir=options.workdir)
+    return _follow_links(folder, paths, results)
+
+
+def _follow_links(folder: Path, paths: Set[str], results: Mapping[str, Result]) -> set[str]:
+    """Return the paths with the targets of their links. A lender's link leads only to files that a lender has had.
+
+    Otherwise, a job with `--out runs` could return `runs` as a link to `data`, and the next one would get that.
+    """
+    named = add_link_targets(folder, paths)
+    if named == paths:
+        return named
+    top = folder.resolve()
+    lent = {path for path, result in results.items() if result.producer.site and result.stamp != FOLDER}
+    lent_targets = {
+        find_link_target(top, path)
+        for path in lent
+        if os.path.islink(f"{top}/{path}") and results[path].is_unedited(top / path)  # noqa: PTH114 - it is faster
+    }
+    doubtful = {
+        path for path in named - paths if not lent_targets.isdisjoint(["", *iter_path_prefixes(path)])
+    }
+    return named - doubtful | {
+        path
+        for path in lent
+        if not doubtful.isdisjoint(iter_path_prefixes(path)) and results[path].is_from_lender(top / path)
+    }
 
 
 def announce_upload(

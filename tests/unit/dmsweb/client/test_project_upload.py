@@ -11,7 +11,12 @@ import pytest
 
 from deployments.spec.formats.selection.model import Selection
 from dmsweb.cli.common.output import Output
-from dmsweb.client.files.selection.upload import SelectedUpload, UploadOptions, announce_upload
+from dmsweb.client.files.selection.upload import (
+    SelectedUpload,
+    UploadOptions,
+    announce_upload,
+    select_upload_files,
+)
 from dmsweb.client.history.database import FILE, open_history
 from dmsweb.client.history.jobs import JobRecord, find_job, save_job
 from dmsweb.client.history.notes import FolderNotes
@@ -116,6 +121,27 @@ def test_own_file_that_takes_its_place_again_does_not_go_to_a_lender(laptop):
     assert laptop.send(lender=FRIEND) == {"data/labels"}
     next(laptop.top.glob(".dms-results/earlier/*/data/labels")).rename(laptop.top / "data/labels")
     assert not laptop.send(lender=FRIEND)
+
+
+@pytest.mark.parametrize(
+    ("target", "word"), [("data", "runs"), ("data", "runs/labels"), (".", "runs/data"), ("wandb", "runs")]
+)
+def test_link_of_a_lender_sends_no_private_file(laptop, target, word):
+    write_files(laptop.top, ["data/labels"])
+    laptop.receive("a", "prepare.py", "wandb/private=1")
+    laptop.receive("b", "train.py", f"runs>{target}", site=FRIEND.did)
+    assert Path(word).exists()
+    for options in ({}, {"include": ["runs"]}):
+        sent = laptop.select("--out", word, lender=FRIEND, **options).selection.sent
+        assert sent.keys() == {".gitignore", "runs"}
+
+
+def test_link_of_a_lender_names_its_own_checkpoint(laptop):
+    laptop.receive("a", "train.py", "runs/1/model=1", "runs/2/model=2", "runs/last>2", site=FRIEND.did)
+    write_files(laptop.top, ["runs/2/notes"])
+    options = UploadOptions(command=["--resume", "runs/last"])
+    sent = select_upload_files(laptop.session.home, laptop.top, options).sent
+    assert sent.keys() == {".gitignore", "runs", "runs/last", "runs/2", "runs/2/model"}
 
 
 def test_run_that_starts_over_lacks_only_what_other_jobs_of_its_script_wrote(laptop):
