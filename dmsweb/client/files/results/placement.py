@@ -266,7 +266,12 @@ class ResultsPlacer:
             return
         if os.path.lexists(place):
             result = self._history.find(place)
-            is_own = result is None or result.overlap is not Overlap.NONE
+            # A result of the person's own machines is as unknown to a lender as their own file.
+            is_own = (
+                result is None
+                or result.overlap is not Overlap.NONE
+                or (self._origin.producer.site and not result.producer.site)
+            )
             overlap = Overlap.REPLACED if is_own else Overlap.NONE
             # A log that has only grown has all of its earlier version.
             if not (result and result.is_expendable(place) and _begins_with(file.staged, place)):

@@ -115,11 +115,15 @@ def test_hint_names_a_replaced_file_that_the_job_did_not_get(laptop):
     assert not upload.explain_replaced_omissions(laptop.session.home, "b")
 
 
-def test_own_file_that_takes_its_place_again_does_not_go_to_a_lender(laptop):
-    write_files(laptop.top, {"data/labels": "private"})
+@pytest.mark.parametrize("is_result", [False, True])
+def test_private_file_that_takes_its_place_again_does_not_go_to_a_lender(laptop, is_result):
+    if is_result:
+        laptop.receive("own", "prepare.py", "data/labels=private")
+    else:
+        write_files(laptop.top, {"data/labels": "private"})
     laptop.receive("a", "train.py", "data/labels=theirs", site=FRIEND.did)
     assert laptop.send(lender=FRIEND) == {"data/labels"}
-    next(laptop.top.glob(".dms-results/earlier/*/data/labels")).rename(laptop.top / "data/labels")
+    next(laptop.top.glob(".dms-results/*/*/data/labels")).rename(laptop.top / "data/labels")
     assert not laptop.send(lender=FRIEND)
 
 
