@@ -33,6 +33,8 @@ from workers.storage.browse.tree import CHUNK_BYTES, FileOperationError, format_
 
 # A name keeps so many bytes before the mark of its job.
 _MARKED_NAME_MAX_BYTES = 240
+# The first bytes of a script, and of a compiled program for Linux or macOS.
+_PROGRAM_MARKS = (b"#!", b"\x7fELF", b"\xcf\xfa\xed\xfe", b"\xca\xfe\xba\xbe")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -298,7 +300,8 @@ class ResultsPlacer:
                     place, self._origin.producer, Overlap.NONE if is_arrived else Overlap.EQUAL
                 )
             return None
-        if is_folder(place) or (not is_expendable and self._is_source_file(file)):
+        is_planted_link = os.path.islink(file.staged) and self._is_planted_code(file)
+        if is_folder(place) or is_planted_link or (not is_expendable and self._is_source_file(file)):
             return self._divert(Path(place), self.report.beside)
         if self._has_changed_here(place, result) and not _has_same_content(file.staged, place):
             return self._divert(Path(place), self.report.edited)
@@ -361,7 +364,7 @@ class ResultsPlacer:
         is_job_made = uploaded is not None and posixpath.dirname(file.path) not in uploaded
         is_downloaded = file.output_folder is not None and self._history.find(file.output_folder) is not None
         is_output = is_downloaded or (is_job_made and self._may_be_output(file))
-        return not is_output and (is_settings_name(name) or _is_script(file.place))
+        return not is_output and (is_settings_name(name) or _is_program(file.place))
 
     def _may_be_output(self, file: _Arrival) -> bool:
         """Say whether a file's folder can be the job's. A project's top is not, nor is a folder in a home."""
@@ -383,11 +386,11 @@ class ResultsPlacer:
             self.report.kept.keep(WITHHELD, arrival.staged, Path(arrival.place))
 
 
-def _is_script(place: str) -> bool:
+def _is_program(place: str) -> bool:
     if not os.path.isfile(place):
         return False
     with open(place, "rb") as file:
-        return file.read(2) == b"#!"
+        return file.read(4).startswith(_PROGRAM_MARKS)
 
 
 def _has_same_content(staged: str, place: str | Path) -> bool:

@@ -201,7 +201,7 @@ def test_protected_files_are_withheld(session: Any, capfd: Capture) -> None:
 
 
 def test_code_arrives_beside_its_place_in_a_project(session: Any, capfd: Capture) -> None:
-    own = {"train.py": "own", "conf/lr.yaml": "own", "go": "#!own", "src/model.py": "own"}
+    own = {"train.py": "own", "conf/lr.yaml": "own", "go": "#!own", "tool": "\x7fELF", "src/model.py": "own"}
     write(own | {"model.pt": "local run"})
     code = [
         *own,
@@ -219,6 +219,12 @@ def test_code_arrives_beside_its_place_in_a_project(session: Any, capfd: Capture
     )
     assert read() == own | results | {f"{name}.0123abcd": "theirs" for name in code}
     assert "train.py as train.py.0123abcd" in capfd.readouterr().err
+
+
+def test_link_cannot_join_the_installed_packages_by_replacing_a_result(session: Any) -> None:
+    run(session, ".", "google=harmless")
+    run(session, ".", "out/protobuf.py=theirs", "google>out")
+    assert Path("google").read_text() == "harmless" and Path("google.0123abcd").is_symlink()
 
 
 def test_file_that_is_asked_for_by_name_takes_its_place(session: Any) -> None:
