@@ -70,22 +70,33 @@ class TaskFolders:
         complete = all([self._download_allocation(task, key, new, downloads) for key in task["Allocations"]])  # noqa: C419
         (new / RECORD).write_text(json.dumps(task | {"Whole": complete}, indent=2) + "\n")
         if place.exists():
-            create_ignored_folder(self.root / EARLIER)
-            self._move_folder(place, Path(tempfile.mkdtemp(prefix=f"{place.name}-", dir=self.root / EARLIER)))
-        self._move_folder(new, place)
+            self._move_aside(place)
+        self._move_into_place(new, place)
         for download in downloads:  # not earlier, because a later call deletes a folder that has no name yet
             download.confirm_arrival()
         (self.lacking.discard if complete else self.lacking.add)(task["Index"])
 
-    def _move_folder(self, folder: Path, place: Path) -> None:
-        """Rename a task's folder, and note its files as results."""
+    def _move_aside(self, folder: Path) -> None:
+        """Keep the folder of an earlier try. What the person has put or edited there does not become a result."""
+        root = self.root.resolve()
+        create_ignored_folder(root / EARLIER)
+        place = folder.rename(tempfile.mkdtemp(prefix=f"{folder.name}-", dir=root / EARLIER))
+        with open_history(self._session.home, self._session.output) as history:
+            results = ResultHistory(history)
+            for path, result in results.load(root / folder.name).items():
+                if result.is_unedited(place / path):
+                    results.record(place / path, result.producer)
+            results.flush()
+
+    def _move_into_place(self, folder: Path, place: Path) -> None:
+        """Rename a task's new folder, and note its files as results."""
         folder.rename(place)
         root, place = self.root.resolve(), place.resolve()
         with open_history(self._session.home, self._session.output) as history:
             results = ResultHistory(history)
             sites = {result.producer.site for result in results.load(root / folder.name).values()}
             producer = Producer(self._array_id, site=sites.pop() if len(sites) == 1 else "")
-            for path in chain((root, place.parent, place), place.rglob("*")):
+            for path in chain((root, place), place.rglob("*")):
                 results.record(path, producer)
             results.flush()
 

@@ -17,6 +17,7 @@ from dmsweb.client.files.selection.upload import (
     announce_upload,
     select_upload_files,
 )
+from dmsweb.client.files.task_folders import TaskFolders
 from dmsweb.client.history.database import FILE, open_history
 from dmsweb.client.history.jobs import JobRecord, find_job, save_job
 from dmsweb.client.history.notes import FolderNotes
@@ -146,6 +147,14 @@ def test_link_of_a_lender_names_its_own_checkpoint(laptop):
     options = UploadOptions(command=["--resume", "runs/last"])
     sent = select_upload_files(laptop.session.home, laptop.top, options).sent
     assert sent.keys() == {".gitignore", "runs", "runs/last", "runs/2", "runs/2/model"}
+
+
+def test_own_file_in_the_folder_of_an_earlier_try_is_no_result(laptop):
+    folders = TaskFolders(laptop.session, "array", Path("runs"), {})
+    folders.download_task({"Index": 0, "Deployment": "first", "Allocations": []})
+    write_files(laptop.top, ["runs/0/notes"])
+    folders.download_task({"Index": 0, "Deployment": "second", "Allocations": []})
+    assert [Path(path).name for path in laptop.send()] == ["task.json"] * 2
 
 
 def test_run_that_starts_over_lacks_only_what_other_jobs_of_its_script_wrote(laptop):
