@@ -46,8 +46,15 @@ class DeploymentOptions:
 
     def list_mounts(self) -> list[str]:
         """Return the paths at which the work gets the results of its dependencies."""
-        entries = cast("list[dict[str, str]]", self.after.get("After", []))
-        return [entry["Results"] for entry in entries if entry.get("Results")]
+        return [entry["Results"] for entry in self._dependencies if entry.get("Results")]
+
+    def waits_for(self, job_id: str, name: str) -> bool:
+        """Say whether a dependency names this job."""
+        return any(entry["Name"] == name or job_id.startswith(entry["Name"]) for entry in self._dependencies)
+
+    @property
+    def _dependencies(self) -> list[dict[str, str]]:
+        return cast("list[dict[str, str]]", self.after.get("After", []))
 
     def build_request(self) -> dict[str, object]:
         """Return the fields that are set."""

@@ -9,6 +9,7 @@ from dmsweb.client.history.jobs import JobRecord, find_job
 from dmsweb.client.instances import fetch_instances
 from dmsweb.client.reporting import join_first
 from dmsweb.client.session import SiteSession
+from dmsweb.client.submission import DeploymentOptions
 from dmsweb.client.time_limit import compute_deadline
 lazy from dmsweb.client.files.results.downloader import ResultsDownloader
 
@@ -18,7 +19,7 @@ CONTINUED_WAIT_S: Final = 20.0
 
 
 def bring_missing_results(
-    session: SiteSession, previous: answers.PreviousJobResponse, *, resume: bool
+    session: SiteSession, previous: answers.PreviousJobResponse, options: DeploymentOptions, *, resume: bool
 ) -> None:
     """Download the results of the command's last job, and complete killed downloads. Name the other unfetched jobs.
 
@@ -31,7 +32,8 @@ def bring_missing_results(
         if not _lacks_results(record, unfetched.get(job_id)):
             continue
         if record is None or not (job_id == last_id or record.is_downloading):
-            others += [unfetched[job_id]]
+            if not options.waits_for(job_id, unfetched[job_id]["Name"]):  # else the site adds its files
+                others.append(unfetched[job_id])
             continue
         is_needed = job_id == last_id and resume and not previous["ID"]
         wait_s = FINISHED_WAIT_S if is_needed else CONTINUED_WAIT_S * resume

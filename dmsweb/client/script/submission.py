@@ -47,7 +47,7 @@ class ScriptSubmission:
         session, script, earlier = self.submitter.session, self.script, self._earlier_record
         resume = self.resume and not task.fresh_results
         known = self.known if self.kind is Kind.JOB else self.known | {"LastID": ""}
-        bring_missing_results(session, known, resume=resume)
+        bring_missing_results(session, known, self.options, resume=resume)
 
         uploaded_at = time.time()
         # A job that has started over must not find another run's checkpoints when it continues.

@@ -23,9 +23,11 @@ from dmsweb.client.history.jobs import JobRecord, find_job, save_job
 from dmsweb.client.history.notes import FolderNotes
 from dmsweb.client.history.results import read_stamp
 from dmsweb.client.rerun import superseded
+from dmsweb.client.rerun.unfetched import bring_missing_results
 from dmsweb.client.script import project_upload
 from dmsweb.client.script.lender import Lender
 from dmsweb.client.script.project_upload import RunCircumstances, select_project_upload
+from dmsweb.client.submission import DeploymentOptions
 from dmsweb.home import Home
 from tests.support.downloads import download_archive
 from tests.support.folders import list_sent_files, write_files
@@ -247,6 +249,14 @@ def test_continued_job_learns_what_was_deleted_or_edited_since_it_began(laptop, 
     assert superseded.list_superseded_paths(*arguments) == ["out", "runs/bad%201", "runs/edited"]
     monkeypatch.setattr(superseded, "PATHS_MAX", 2)
     assert superseded.list_superseded_paths(*arguments) == ["out", "runs"]
+
+
+@pytest.mark.parametrize("key", ["prepare", "aaaaaaaa"])
+def test_job_that_is_waited_for_is_not_named_as_missing(laptop, capfd, key):
+    jobs = [{"ID": "a" * 64, "Name": "prepare", "Attempt": 1}, {"ID": "b" * 64, "Name": "plot", "Attempt": 1}]
+    options = DeploymentOptions(after={"After": [{"Name": key}]})
+    bring_missing_results(laptop.session, {"Unfetched": jobs, "LastID": ""}, options, resume=True)
+    assert "does not see the results of plot (bbbbbbbb);" in capfd.readouterr().err
 
 
 def test_history_of_release_0_7_is_migrated(laptop):
