@@ -52,10 +52,18 @@ def _iter_usable_results(
     store: BundleStore, reader: ResultsReader, top: bytes, uploaded: dict[bytes, BundleEntry]
 ) -> Iterator[BundleEntry]:
     """Yield the results that would have come back under their names, and would then have travelled."""
+    # A link in place of a folder, such as `conf`, would replace the protected files in it.
+    occupied = {
+        b"/".join(entry.path_segments[:depth])
+        for entry in uploaded.values()
+        for depth in range(1, len(entry.path_segments))
+    }
     results = [
         entry
         for entry in reader.iter_entries(top)
-        if entry.path != ROOT and not _is_protected(entry, uploaded)
+        if entry.path != ROOT
+        and not _is_protected(entry, uploaded)
+        and (entry.type == FOLDER or entry.path not in occupied)
     ]
     ignore_file = filter(None, [uploaded.get(os.fsencode(DMSIGNORE))])
     selection = select_files(
@@ -79,12 +87,9 @@ def _is_protected(entry: BundleEntry, uploaded: dict[bytes, BundleEntry]) -> boo
     name, existing = posixpath.basename(path), uploaded.get(entry.path)
     if path.startswith("."):
         return True
-    if entry.type == FOLDER:
-        return False
-    is_program = bool(
-        existing and existing.type != FOLDER and (is_settings_name(name) or existing.mode & 0o100)
-    )
-    return is_code_name(name) or is_program
+    if existing and existing.type != FOLDER:
+        return is_code_name(name) or is_settings_name(name) or bool(existing.mode & 0o100)
+    return entry.type != FOLDER and is_code_name(name)
 
 
 def _list_reachable(entries: dict[bytes, BundleEntry]) -> list[BundleEntry]:

@@ -1,0 +1,48 @@
+"""A script that has waited for another one gets its files, but no code or settings of a lender."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from deployments.models import Allocation
+from deployments.spec.formats.entries import FILE
+from deployments.spec.formats.results import ORIGINALS_FILE, AttemptResults, FolderChanges
+from deployments.storage.results.versions import record_results
+from dmsweb.client.files.scan import scan_into_bundle
+from tests.support.folders import write_files
+from tests.support.node.remote_logs import here, row, there
+from tests.support.rows import make_spec_document
+from workers.storage.files.store import BundleStore
+from workers.storage.results.store import ResultsStore
+from workers.storage.results.updated_upload import apply_results_to_upload
+
+__all__ = ["here", "row", "there"]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+
+
+def store_folder(store: BundleStore, folder: Path) -> str:
+    return store.commit_bundle(scan_into_bundle(folder, lambda _, data: store.add(data)).digest).digest
+
+
+def test_result_of_another_type_replaces_no_code_or_settings(row: Allocation, tmp_path: Path) -> None:
+    store = ResultsStore.for_job(row)
+    own = {"conf/lr.yaml": "own", "model.py": "own"}
+    upload = store_folder(store, write_files(tmp_path / "upload", own | {"cache/old": "own"}))
+    changes = FolderChanges(folder="/work", deleted=dict.fromkeys(["conf/lr.yaml", "cache/old"], ""))
+    theirs = {"out/lr.yaml": "theirs", "cache": "theirs"}
+    results = write_files(tmp_path / "results", {ORIGINALS_FILE: json.dumps(changes.document())})
+    write_files(results / "0", theirs | {"model.py/x": "theirs"})
+    (results / "0/conf").symlink_to("out")
+    row.spec, row.status = make_spec_document(keep_changes="/work"), "completed"
+    row.save()
+    record_results(row, AttemptResults(places=("/work",), paths=("/work",)), store_folder(store, results))
+
+    entries = store.read_entries(apply_results_to_upload(row.owner, upload, [row]))
+
+    files = {
+        entry.path.decode(): b"".join(store.content(entry)).decode()
+        for entry in entries
+        if entry.type == FILE
+    }
+    assert files == own | theirs
