@@ -260,6 +260,9 @@ class ResultsPlacer:
     def _place_file(self, file: _Arrival) -> None:
         place: str | Path | None = file.place
         overlap, is_uploaded_code = Overlap.NONE, self._is_uploaded_code(file)
+        if is_folder(file.place) and self._history.find(file.place):
+            with suppress(OSError):  # the job has replaced this folder, which stays only for other files
+                os.rmdir(file.place)
         if os.path.lexists(file.place):
             place = self._choose_place_for_occupied(file)
         elif not is_uploaded_code and self._is_planted_code(file):

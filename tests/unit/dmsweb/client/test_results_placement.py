@@ -109,7 +109,6 @@ def test_job_deletes_only_unedited_results(session: Any, tmp_path: Path, capfd: 
         "mixed/edited",
         "link/file",
         "absent",
-        "was-folder",
         "was-folder/step",
     ]
 
