@@ -48,6 +48,10 @@ class DeploymentOptions:
         """Return the paths at which the work gets the results of its dependencies."""
         return [entry["Results"] for entry in self._dependencies if entry.get("Results")]
 
+    def list_unmounted_dependencies(self) -> list[str]:
+        """Return the names of the dependencies whose results a script finds in its project."""
+        return [entry["Name"] for entry in self._dependencies if not entry.get("Results")]
+
     def waits_for(self, job_id: str, name: str) -> bool:
         """Say whether a dependency names this job."""
         return any(entry["Name"] == name or job_id.startswith(entry["Name"]) for entry in self._dependencies)

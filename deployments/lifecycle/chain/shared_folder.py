@@ -1,17 +1,24 @@
 """A script that waits for other scripts of its folder finds their files there, as it would after local runs."""
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from typing import Protocol
 
 from capabilities.models import Identity
 from deployments.lifecycle.chain.selectors import ChainedWork
 from deployments.models import Allocation, Deployment, Wait
 from deployments.spec.ensemble.document import deserialize_ensemble
-from deployments.spec.ensemble.job_defaults import RUN_FOLDER, SINGLE_JOB_NAME
+from deployments.spec.ensemble.job_defaults import GETS_PRIVATE_RESULTS, RUN_FOLDER, SINGLE_JOB_NAME
 from deployments.spec.ensemble.model import Ensemble
 
-# Returns the digest of an owner's upload after the changes that these jobs have made to theirs, in this order.
-UploadUpdater = Callable[[Identity, str, Sequence[Allocation]], str]
+
+class UploadUpdater(Protocol):
+    """Applies the changes that jobs have made to their uploads, in this order, to another upload."""
+
+    def __call__(
+        self, owner: Identity, digest: str, jobs: Sequence[Allocation], *, adds_private: bool
+    ) -> str:
+        """Return the digest of the updated upload."""
 
 
 def list_folder_predecessors(waiter: ChainedWork, waits: Iterable[Wait]) -> list[Allocation]:
@@ -52,8 +59,9 @@ def update_upload(
     if not jobs:
         return ensemble
     spec = ensemble.allocations[SINGLE_JOB_NAME]
+    adds_private = GETS_PRIVATE_RESULTS in ensemble.metadata
     files = tuple(
-        replace(file, bundle=update(owner, file.bundle, jobs))
+        replace(file, bundle=update(owner, file.bundle, jobs, adds_private=adds_private))
         if file.bundle and file.path == spec.keep_changes
         else file
         for file in spec.workload.files

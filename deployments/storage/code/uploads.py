@@ -52,7 +52,7 @@ def list_job_upload_digests() -> set[str]:
         deployment__only_tasks=True, deployment__site="", deployment__delete_wanted=False
     )
     documents = versions.values_list("ensemble__V1__allocations", flat=True).iterator()
-    return {mount.bundle for allocations in documents for mount in list_project_mounts(allocations)}
+    return {mount.bundle for allocations in documents for mount in list_project_mounts(allocations or {})}
 
 
 def find_uploaded_pins(owner: Identity, workload: Workload) -> Pins | None:

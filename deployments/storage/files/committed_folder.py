@@ -14,10 +14,12 @@ from deployments.storage.files.services import LINKS_MAX
 
 
 class CommittedFolder:
-    """Implements `FolderSource` for the files of a commit. Git tracks them all, so no `.gitignore` applies."""
+    """Implements `FolderSource` for stored files. No `.gitignore` applies to a commit, because Git tracks it all."""
 
-    def __init__(self, store: FileStore, entries: Iterable[BundleEntry]) -> None:
-        self._store = store
+    def __init__(
+        self, store: FileStore, entries: Iterable[BundleEntry], *, uses_gitignore: bool = False
+    ) -> None:
+        self._store, self._uses_gitignore = store, uses_gitignore
         self._entries = {decode_file_name(entry.path): entry for entry in entries if entry.path_segments}
         self._children = defaultdict[str, list[FolderEntry]](list)
         for path, entry in self._entries.items():
@@ -30,7 +32,7 @@ class CommittedFolder:
 
     def read_ignore_file(self, path: str) -> bytes | None:
         """Return the content of a file; None if there is none. Raises Refusal for a link that leads nowhere."""
-        if path not in self._entries or posixpath.basename(path) == GITIGNORE:
+        if path not in self._entries or (posixpath.basename(path) == GITIGNORE and not self._uses_gitignore):
             return None
         target = path
         for _ in range(LINKS_MAX):

@@ -6,10 +6,12 @@ from dataclasses import dataclass, replace
 from enum import Enum, auto
 from functools import cache, cached_property, partial
 
+from deployments.spec.ensemble.job_defaults import GETS_PRIVATE_RESULTS
 from dmsweb.client import answers
 from dmsweb.client.files.results.mapping import ResultMapping
 from dmsweb.client.files.selection.upload import SelectedUpload, UploadOptions
 from dmsweb.client.history.jobs import JobRecord, find_job
+from dmsweb.client.reporting import join_first
 from dmsweb.client.rerun.previous_job import PreviousJob
 from dmsweb.client.rerun.superseded import list_superseded_paths
 from dmsweb.client.rerun.unfetched import bring_missing_results
@@ -61,6 +63,13 @@ class ScriptSubmission:
         )
         upload = select_project_upload(session, script.folder, script.complete_upload_options(selection), run)
 
+        has_private_results = bool(upload.private_results)
+        if awaited := self.options.list_unmounted_dependencies():
+            lender = run.find_lender()
+            has_private_results |= lender is None
+            if lender is None or self._confirm_awaited_results(awaited, lender):
+                task = replace(task, metadata={**task.metadata, GETS_PRIVATE_RESULTS: "true"})
+
         created_at = time.time()
         if self.previous:
             created_at = earlier.created_at if earlier else 0.0
@@ -73,7 +82,7 @@ class ScriptSubmission:
             created_at=created_at,
             uploaded_at=uploaded_at,
             starts_over=starts_over,
-            is_kept_at_home=bool(upload.private_results) and self._may_use_lenders,
+            is_kept_at_home=has_private_results and self._may_use_lenders,
             past_attempts=self.previous.attempts if self.previous else None,
             arrived_attempt=0,
         )
@@ -87,6 +96,17 @@ class ScriptSubmission:
             return "own"
         was_kept_at_home = self._earlier_record is not None and self._earlier_record.is_kept_at_home
         return "any" if was_kept_at_home and not self.options.own_machines else ""
+
+    def _confirm_awaited_results(self, names: Sequence[str], lender: Lender) -> bool:
+        """Say whether the private results of the awaited jobs may go to a lender. Their paths are not known yet."""
+        subject = f"Git may ignore results that {join_first(names, str)} writes on your own machines"
+        answer = self.submitter.ask(f"{subject}. Send them to {lender.name}, whose owner can read them?")
+        if answer is None:
+            self.submitter.session.output.warn(
+                f"{subject}, and those do not go to {lender.name}",
+                "add --own-machines, or wait for the results and send them with --include",
+            )
+        return bool(answer)
 
     @cached_property
     def _earlier_record(self) -> JobRecord | None:

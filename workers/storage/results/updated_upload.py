@@ -1,6 +1,5 @@
 """Applies the changes of ended jobs to the upload of a job that has waited for them."""
 
-import os
 import posixpath
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -19,6 +18,7 @@ from deployments.spec.formats.entries import (
     describe_link_escape,
 )
 from deployments.spec.formats.ignore import DMSIGNORE
+from deployments.spec.formats.selection.gitignore import GITIGNORE
 from deployments.spec.formats.selection.model import SelectionRequest
 from deployments.spec.formats.selection.select import select_files
 from deployments.storage.files.committed_folder import CommittedFolder
@@ -30,8 +30,13 @@ from workers.storage.results.chained import require_complete_version
 from workers.storage.results.store import open_version
 
 
-def apply_results_to_upload(owner: Identity, digest: str, jobs: Sequence[Allocation]) -> str:
-    """Return the digest of the updated upload. Raise Refusal if the site lacks some results, or it gets too large."""
+def apply_results_to_upload(
+    owner: Identity, digest: str, jobs: Sequence[Allocation], *, adds_private: bool
+) -> str:
+    """Return the digest of the updated upload. Raise Refusal if the site lacks some results, or it gets too large.
+
+    Results are private if they were made on this site's machines, and a `.gitignore` names them.
+    """
     store = BundleStore.for_owner(settings.DMS_HOME.root, owner.did)
     entries = {entry.path: entry for entry in store.read_entries(digest)}
     for job in jobs:
@@ -44,12 +49,21 @@ def apply_results_to_upload(owner: Identity, digest: str, jobs: Sequence[Allocat
             path = name.removeprefix(top + b"/")
             if path in entries and not _is_protected(entries[path], entries):
                 del entries[path]
-        entries |= {entry.path: entry for entry in _iter_usable_results(store, reader, top, entries)}
+        is_from_lender = bool(job.node and job.node.site)
+        usable = _iter_usable_results(
+            store, reader, top, entries, uses_gitignore=not (adds_private or is_from_lender)
+        )
+        entries |= {entry.path: entry for entry in usable}
     return store.commit_bundle(store_folder_bundle(store, _list_reachable(entries)).digest).digest
 
 
 def _iter_usable_results(
-    store: BundleStore, reader: ResultsReader, top: bytes, uploaded: dict[bytes, BundleEntry]
+    store: BundleStore,
+    reader: ResultsReader,
+    top: bytes,
+    uploaded: dict[bytes, BundleEntry],
+    *,
+    uses_gitignore: bool,
 ) -> Iterator[BundleEntry]:
     """Yield the results that would have come back under their names, and would then have travelled."""
     # A link in place of a folder, such as `conf`, would replace the protected files in it.
@@ -65,9 +79,13 @@ def _iter_usable_results(
         and not _is_protected(entry, uploaded)
         and (entry.type == FOLDER or entry.path not in occupied)
     ]
-    ignore_file = filter(None, [uploaded.get(os.fsencode(DMSIGNORE))])
+    by_name = {decode_file_name(path): entry for path, entry in uploaded.items()}
+    ignore_files = [
+        entry for path, entry in by_name.items() if path == DMSIGNORE or posixpath.basename(path) == GITIGNORE
+    ]
     selection = select_files(
-        CommittedFolder(store, [*ignore_file, *results]), SelectionRequest(uses_dockerignore=False)
+        CommittedFolder(store, [*ignore_files, *results], uses_gitignore=uses_gitignore),
+        SelectionRequest(results=by_name.keys(), uses_dockerignore=False),  # what has travelled may change
     )
     for entry in results:
         raise_if_stopping()

@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from deployments.spec.ensemble.job_defaults import GETS_PRIVATE_RESULTS
 from deployments.spec.formats.selection.model import Selection
 from dmsweb.cli.common.output import Output
 from dmsweb.client.files.selection.upload import (
@@ -24,10 +25,12 @@ from dmsweb.client.history.notes import FolderNotes
 from dmsweb.client.history.results import read_stamp
 from dmsweb.client.rerun import superseded
 from dmsweb.client.rerun.unfetched import bring_missing_results
-from dmsweb.client.script import project_upload
+from dmsweb.client.script import project_upload, submission
 from dmsweb.client.script.lender import Lender
 from dmsweb.client.script.project_upload import RunCircumstances, select_project_upload
-from dmsweb.client.submission import DeploymentOptions
+from dmsweb.client.script.script_run import ScriptOptions, ScriptRun
+from dmsweb.client.single_task import SingleTask
+from dmsweb.client.submission import DeploymentOptions, Submitter
 from dmsweb.home import Home
 from tests.support.downloads import download_archive
 from tests.support.folders import list_sent_files, write_files
@@ -257,6 +260,36 @@ def test_job_that_is_waited_for_is_not_named_as_missing(laptop, capfd, key):
     options = DeploymentOptions(after={"After": [{"Name": key}]})
     bring_missing_results(laptop.session, {"Unfetched": jobs, "LastID": ""}, options, resume=True)
     assert "does not see the results of plot (bbbbbbbb);" in capfd.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("lender", "answer", "gets_results", "machines"),
+    [
+        (None, None, True, "own"),
+        (FRIEND, True, True, ""),
+        (FRIEND, False, False, ""),
+        (FRIEND, None, False, ""),
+    ],
+)
+def test_waiting_script_takes_private_results_to_a_lender_only_after_a_question(
+    laptop, monkeypatch, lender, answer, gets_results, machines
+):
+    write_files(laptop.top, ["train.py"])
+    monkeypatch.setattr(submission, "predict_lender", lambda *_, **__: lender)
+    waiter = submission.ScriptSubmission(
+        submitter=Submitter(laptop.session, print, ask=lambda question: answer),
+        script=ScriptRun.find(["train.py"], ScriptOptions(), None),
+        options=DeploymentOptions(after={"After": [{"Name": "prepare"}]}),
+        known={"Unfetched": [], "LastID": "", "HasLenders": True},
+        previous=None,
+        kind=submission.Kind.JOB,
+        resume=True,
+    )
+    task = SingleTask(executor="docker", image="python", command=["true"], cpu=1, ram="1GB", disk="1GB")
+
+    task, _, record = waiter.prepare(task, UploadOptions(), [])
+
+    assert (GETS_PRIVATE_RESULTS in task.metadata, waiter.choose_machines(record)) == (gets_results, machines)
 
 
 def test_history_of_release_0_7_is_migrated(laptop):

@@ -25,24 +25,46 @@ def store_folder(store: BundleStore, folder: Path) -> str:
     return store.commit_bundle(scan_into_bundle(folder, lambda _, data: store.add(data)).digest).digest
 
 
-def test_result_of_another_type_replaces_no_code_or_settings(row: Allocation, tmp_path: Path) -> None:
+def apply_results(row: Allocation, own: Path, results: Path, *, adds_private: bool = True) -> dict[str, str]:
+    """Return the files of an upload after the job's results."""
     store = ResultsStore.for_job(row)
+    row.spec, row.status = make_spec_document(keep_changes="/work"), "completed"
+    row.save()
+    record_results(row, AttemptResults(places=("/work",), paths=("/work",)), store_folder(store, results))
+    digest = apply_results_to_upload(row.owner, store_folder(store, own), [row], adds_private=adds_private)
+    return {
+        entry.path.decode(): b"".join(store.content(entry)).decode()
+        for entry in store.read_entries(digest)
+        if entry.type == FILE
+    }
+
+
+def test_result_of_another_type_replaces_no_code_or_settings(row: Allocation, tmp_path: Path) -> None:
     own = {"conf/lr.yaml": "own", "model.py": "own"}
-    upload = store_folder(store, write_files(tmp_path / "upload", own | {"cache/old": "own"}))
+    upload = write_files(tmp_path / "upload", own | {"cache/old": "own"})
     changes = FolderChanges(folder="/work", deleted=dict.fromkeys(["conf/lr.yaml", "cache/old"], ""))
     theirs = {"out/lr.yaml": "theirs", "cache": "theirs"}
     results = write_files(tmp_path / "results", {ORIGINALS_FILE: json.dumps(changes.document())})
     write_files(results / "0", theirs | {"model.py/x": "theirs"})
     (results / "0/conf").symlink_to("out")
-    row.spec, row.status = make_spec_document(keep_changes="/work"), "completed"
-    row.save()
-    record_results(row, AttemptResults(places=("/work",), paths=("/work",)), store_folder(store, results))
 
-    entries = store.read_entries(apply_results_to_upload(row.owner, upload, [row]))
+    assert apply_results(row, upload, results) == own | theirs
 
-    files = {
-        entry.path.decode(): b"".join(store.content(entry)).decode()
-        for entry in entries
-        if entry.type == FILE
-    }
-    assert files == own | theirs
+
+@pytest.mark.parametrize(
+    ("site", "adds_private", "has_ignored"),
+    [("", False, False), ("", True, True), ("did:key:lender", False, True)],
+)
+def test_ignored_results_of_an_own_machine_need_consent(
+    row: Allocation, tmp_path: Path, site: str, adds_private: bool, has_ignored: bool
+) -> None:
+    row.node.site = site
+    rules = {".gitignore": "data/\n", "out/.gitignore": "*.pt\n"}
+    upload = write_files(tmp_path / "upload", rules | {"data/sent": "old"})
+    public = {"data/sent": "new", "out/loss.csv": "new"}
+    ignored = {"data/patients": "new", "out/model.pt": "new"}
+    write_files(tmp_path / "results/0", public | ignored)
+
+    files = apply_results(row, upload, tmp_path / "results", adds_private=adds_private)
+
+    assert files == rules | public | (ignored if has_ignored else {})
