@@ -118,7 +118,8 @@ class Exceptions:
             job.deleted.pop(path, None)
             job.written[path] = entry
             if folder.get(path) != entry:
-                place = self._avoid_second_writer(path, changes, folder, job_id)
+                place = self._avoid_own_link(path, entry, folder, job_id)
+                place = self._avoid_second_writer(place, changes, folder, job_id)
                 if place in folder and place not in self._results:
                     self._replaced_own_files.add(place)
                 for replaced in [other for other in folder if is_within(other, place)]:
@@ -138,6 +139,14 @@ class Exceptions:
         """A file that a job replaces or deletes is kept in `.dms-results`. One that has only grown is not replaced."""
         if entry.kind == "file" and not (replacement and replacement.content.startswith(entry.content)):
             self.kept_texts.add(entry.content)
+
+    def _avoid_own_link(self, path: str, entry: Entry, folder: Tree, job_id: str) -> str:
+        """Nothing is written through a link, and the person's own stays. A folder arrives beside it."""
+        for link, own in folder.items():
+            is_blocked = path.startswith(f"{link}/") or (path == link and entry.kind == "folder")
+            if is_blocked and own.kind == "link" and self._results.get(link) != own:
+                return f"{link}.{job_id[:8]}{path.removeprefix(link)}"
+        return path
 
     def _avoid_second_writer(self, path: str, changes: Changes, folder: Tree, job_id: str) -> str:
         """A file that has changed here since the upload stays, and the result arrives beside it."""
