@@ -1,6 +1,8 @@
 """A stand-in for the official Python image, and small packages on an index that only the test's network reaches."""
 
+import fcntl
 import re
+import tempfile
 import zipfile
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
@@ -102,7 +104,10 @@ def publish_wheel(index: Path, name: str, version: str, **details) -> Path:
 def tag_official_image(version: str) -> Iterator[None]:
     """Give the stand-in the name `python:VERSION`. Modules run side by side, so each needs a version of its own."""
     require("docker")
-    with closing(connect_to_engine()) as engine:
+    lock_file = Path(tempfile.gettempdir(), f"dms-python-{version}.lock")
+    with lock_file.open("a") as lock, closing(connect_to_engine()) as engine:
+        # A second run of the tests would remove the name, and the jobs of the first would ask a real registry.
+        fcntl.flock(lock, fcntl.LOCK_EX)
         engine.images.get(PYTHON.build()).tag(f"python:{version}")
         try:
             yield
