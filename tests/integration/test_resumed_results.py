@@ -178,12 +178,26 @@ def test_deletions_of_the_job_and_of_its_owner_both_hold(node, monkeypatch, kept
     deleted = AllocationResults().open(run_attempt(deployment)).deleted_names
     assert deleted == {b"work/old", b"work/old/a", b"work/data/gone", b"work/data/edited"}
 
-    superseded = {"version": 2, "paths": ["data/bad"]}
+    superseded = {"version": 2, "paths": ["data/bad", "data/gone"]}  # one was edited before the first upload
     corrected = build("data/edited=2", "data/kept=job\n", "old/new=1", superseded=superseded)
     job = apply(deployment, corrected, resume=True)
     assert read_output(job) == "data/edited data/kept data/same old/new"
     assert b"work/data/kept" in AllocationResults().open(job).entries  # although it came with the upload
     assert read_output(start(deployment, resume=True)) == "data/bad data/edited data/kept data/same old/new"
+
+
+def test_deleted_file_that_is_written_again_with_the_same_content_is_back(node, monkeypatch):
+    owner = factories.make_owner()
+
+    def build():
+        tree = build_job(owner, "cat item; rm item; exit 1", (), ["item=work"], keep_changes="/work")
+        return tree | {"metadata": {"run_folder": "/lab"}}
+
+    run_attempt(deployment := factories.submit_ensemble(node, owner, build()))
+
+    monkeypatch.setattr("tests.support.archives.TIME", 77)
+
+    assert read_output(apply(deployment, build(), resume=True)) == "work"
 
 
 @pytest.mark.parametrize("results", [(), ["out"]], ids=["changes", "named"])

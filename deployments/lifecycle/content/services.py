@@ -33,6 +33,7 @@ from deployments.models import Allocation, Deployment, Version
 from deployments.rules.references import NO_OWNERS, NameOwners
 from deployments.rules.states import Desired
 from deployments.rules.versions import IN_PLACE_FIELDS, normalize_immutable_fields
+from deployments.spec.ensemble.job_defaults import RUN_FOLDER
 from deployments.spec.ensemble.model import AllocationSpec, Ensemble, NodeSpec
 from deployments.spec.ensemble.secrets import list_allocation_secrets
 from deployments.storage.image.rules import PinnedImage
@@ -182,7 +183,11 @@ class RevisionBuilder:
 
     def _reuse_files_and_pin(self, spec: AllocationSpec, old: AllocationSpec, source: str) -> AllocationSpec:
         old_workload = old.workload
-        workload = self._files.reuse_identical_bundles(spec.workload, old_workload)
+        workload = spec.workload
+        if (
+            RUN_FOLDER not in self._deployment.metadata
+        ):  # `run` starts its job in any case, with today's times
+            workload = self._files.reuse_identical_bundles(workload, old_workload)
         if is_translated_from_compose(source) and self._triggers is not ChangeTriggers.EARLIER_IMAGE:
             workload = (
                 keep_legacy_files(

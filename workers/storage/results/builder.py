@@ -24,7 +24,7 @@ from deployments.spec.formats.results import ORIGINALS_FILE, PATHS_FILE, FolderC
 from deployments.spec.formats.shared_chunks import EntryWithContent, pack_small_files
 from workers.storage.files.bundle_builder import store_folder_bundle
 from workers.storage.files.store import BundleStore
-from workers.storage.results.changes import ChangeFilter, fingerprint_entry
+from workers.storage.results.changes import ChangeFilter, fingerprint_deletion
 from workers.storage.results.store import ResultsStore
 
 # Every virtual environment of Python has this file at its top.
@@ -208,7 +208,7 @@ class ResultsBuilder:
         unread = replace(changes, skipped=changes.skipped.difference(self._named_tops.values()))
         for path, entry in changes.uploaded.items():
             if path not in present and not unread.is_skipped(path):
-                yield decode_file_name(path), fingerprint_entry(entry)
+                yield decode_file_name(path), fingerprint_deletion(entry)
 
     def _locate_in_folder(self, changes_position: bytes, paths: Iterable[bytes]) -> Iterator[bytes]:
         """Yield the path in the folder of the changes for each path of the bundle that lies there."""

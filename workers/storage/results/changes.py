@@ -102,6 +102,11 @@ def fingerprint_entry(entry: BundleEntry) -> str:
     return compute_chunk_digest(" ".join((entry.type, *entry.chunks)).encode() + entry.to)[:32]
 
 
+def fingerprint_deletion(entry: BundleEntry) -> str:
+    """Return the fingerprint of a deleted entry. A file that is written again is another one, whatever its content."""
+    return fingerprint_entry(entry) + (f" {entry.modified}" if entry.type == FILE else "")
+
+
 def is_same_entry(entry: BundleEntry, other: BundleEntry | None) -> bool:
     """Say whether two entries have the same type and content."""
     return other is not None and (entry.type, entry.chunks, entry.to) == (other.type, other.chunks, other.to)

@@ -35,6 +35,7 @@ from workers.storage.files.store import MissingChunkError
 from workers.storage.files.trees import stream_bundle_archive
 from workers.storage.results.changes import (
     ChangeFilter,
+    fingerprint_deletion,
     fingerprint_entry,
     is_same_entry,
     load_uploaded_entries,
@@ -102,9 +103,7 @@ class EarlierResults:
         hidden = {
             path
             for path in map(os.fsencode, deleted)
-            if path in uploaded
-            and deleted[os.fsdecode(path)] == fingerprint_entry(uploaded[path])
-            and not self._is_superseded(path)
+            if path in uploaded and deleted[os.fsdecode(path)] == fingerprint_deletion(uploaded[path])
         }
         if hidden:  # a folder stays for the files that the owner has put there
             hidden -= {above for path in uploaded.keys() - hidden for above in _iter_folders_above(path)}
