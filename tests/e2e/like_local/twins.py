@@ -12,6 +12,9 @@ from pathlib import Path
 from uv import find_uv_bin
 
 from deployments.rules.states import TERMINAL
+from dmsweb.client.history.database import open_history
+from dmsweb.client.history.jobs import load_jobs
+from dmsweb.home import Home
 from tests.e2e.like_local.exceptions import Changes, Exceptions
 from tests.e2e.like_local.folder import KEPT_FOLDER, ProjectFolder, Tree
 from tests.e2e.like_local.sequence import PROJECT_NAME, Attendance, Command, Operation, Run, Sequence
@@ -61,7 +64,7 @@ class Twins:
         actual, job_id = self._run_with_dms(command, run)
         if run.attendance is Attendance.DETACH_THEN_REPEAT:
             self._run_with_uv(command, job_id, ())
-        expected = self._run_with_uv(command, job_id, run.meanwhile)
+        expected = self._run_with_uv(command, self._find_last_job_id(), run.meanwhile)
         exit_code = expected.returncode or (CONFLICT_EXIT_CODE if self._exceptions.has_conflict else 0)
         lost_texts = self._exceptions.kept_texts - self._tested.read_kept_texts()
         lines = [
@@ -99,6 +102,12 @@ class Twins:
             every_s=0.5,
         )
         return run_dms("run", *words), job_id
+
+    def _find_last_job_id(self) -> str:
+        """Return the id with which a result that arrives beside a local file is marked."""
+        with open_history(Home(self._site.home)) as history:
+            jobs = load_jobs(history, self._tested.top)
+        return max(jobs, key=lambda job_id: jobs[job_id].uploaded_at, default="")
 
     def _run_with_uv(self, command: Command, job_id: str, meanwhile: Iterable[Operation]) -> Process:
         """Run the script without the files that stay at home, and then place what it has changed."""
