@@ -118,9 +118,9 @@ class BundleFetcher:
 
     def _report_progress(self) -> None:
         present_mib = min(self._present_bytes, self._total_bytes) // MIB
-        if self._total_bytes >= MIB and present_mib != self._reported_mib:
+        if self._total_bytes and present_mib != self._reported_mib:
             self._reported_mib = present_mib
-            self.report(f"fetching files: {present_mib} of {self._total_bytes // MIB} MiB")
+            self.report(f"fetching files: {present_mib} of {self._total_bytes // MIB or 1} MiB")
 
     def _iter_until_stopped(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
         for data in chunks:
