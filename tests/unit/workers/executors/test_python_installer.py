@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from tests.support.examples import count_examples
 from tests.support.folders import write_files
 from tests.support.require import ROOT
-from workers.executors.docker.python.installer.gpu_builds import choose_torch_variables, describe_unused_gpu
+from workers.executors.docker.python.installer.gpu_builds import describe_unused_gpu, list_torch_backends
 from workers.executors.docker.python.installer.job_environment import choose_progress_variables
 from workers.executors.docker.python.installer.project import Project
 from workers.executors.docker.python.installer.protocol import Order, Report, Step
@@ -44,11 +44,13 @@ GTX_1080, RTX_5070 = build_order("cuda", (10, 0), (12, 6)), build_order("cuda", 
     ("order", "versions", "chosen"),
     [
         (RTX_3070, CUDA_13, []),
-        (OLD_DRIVER, CUDA_13, ["auto", "570.26"]),
-        (GTX_1080, CUDA_13, ["auto", "560.28.03"]),
+        (OLD_DRIVER, CUDA_13, ["cu126", "cu128"]),
+        (GTX_1080, CUDA_13, ["cu126", "cu124"]),
         (GTX_1080, CUDA_12_1, []),
-        (RTX_5070, CUDA_12_1, ["auto", "580.65.06"]),
-        (RTX_3070, {"torch": "2.9.1"}, ["auto", "580.65.06"]),
+        (RTX_5070, CUDA_12_1, ["cu132", "cu130"]),
+        (build_order("cuda", (12, 8), (12, 99)), CUDA_13, ["cu128", "cu129"]),
+        (build_order("cuda"), {"torch": "2.9.1"}, ["auto"]),
+        (RTX_3070, {"torch": "2.9.1"}, ["cu132", "cu130"]),
         (RTX_3070, {"torch": "2.9.1+cpu"}, []),
         (build_order(), CUDA_13, ["cpu"]),
         (build_order("xpu"), CUDA_13, ["xpu"]),
@@ -56,7 +58,7 @@ GTX_1080, RTX_5070 = build_order("cuda", (10, 0), (12, 6)), build_order("cuda", 
     ],
 )
 def test_pytorch_gets_another_build_only_if_the_usual_one_does_not_fit(order, versions, chosen):
-    assert list(choose_torch_variables(order, versions).values()) == chosen
+    assert list_torch_backends(order, versions)[:2] == chosen
 
 
 @pytest.mark.parametrize(

@@ -14,8 +14,9 @@ from workers.executors.docker.python.installer.protocol import CUDA, HIP, XPU, O
 
 # With this variable or setting, the person has chosen the build. Only `uv pip` obeys it.
 TORCH_BACKEND: Final = re.compile(r"UV_TORCH_BACKEND|torch-backend")
-# uv takes the newest build that a driver supports. So a driver's version also stands for the newest CUDA of a card.
-FIRST_DRIVERS: Final = {(13, 0): "580.65.06", (12, 8): "570.26", (12, 6): "560.28.03", (11, 8): "520.61.05"}
+# The CUDA of PyTorch's indexes, those with the newer releases first. uv's `auto` knows only the driver, and prefers a
+# newer release for the CPU to an older one for the card.
+CUDA_BUILDS: Final = ([13, 2], [13, 0], [12, 6], [12, 8], [12, 9], [12, 4], [12, 1], [11, 8])
 NEWEST_ROCM: Final = "rocm7.2"
 _BUILD_VERSION: Final = re.compile(r"^(cuda|hip|xpu)\b[^=\n]*= *['\"]([0-9]+)\.?([0-9]*)", re.MULTILINE)
 # Other frameworks compute on the CPU unless one of these packages is there, too.
@@ -26,23 +27,24 @@ GPU_PLUGINS: Final = {
 _INITIALIZE_CUDA: Final = "import ctypes, sys; sys.exit(bool(ctypes.CDLL('libcuda.so.1').cuInit(0)))"
 
 
-def choose_torch_variables(order: Order, versions: Mapping[str, str]) -> dict[str, str]:
-    """Return the variables with which uv takes another build of PyTorch; none if the resolved one fits.
+def list_torch_backends(order: Order, versions: Mapping[str, str]) -> list[str]:
+    """Return uv's names for the other builds of PyTorch that fit, the best first; none if the resolved one does.
 
     A version such as 2.9.1+cpu comes from an index that the project has chosen, and so it stays.
     """
     if "+" in versions.get("torch", "+") or "UV_TORCH_BACKEND" in os.environ:
-        return {}
+        return []
     runtimes = [version for name, version in versions.items() if name.startswith("nvidia-cuda-runtime")]
     cuda = [int(number) for number in runtimes[0].split(".")[:2]] if runtimes else []
     if order.gpu_platform != CUDA:
         # Without a card, the build for the CPU saves gigabytes.
         backend = {HIP: NEWEST_ROCM, XPU: "xpu"}.get(order.gpu_platform, "cpu" if cuda else "")
-        return {"UV_TORCH_BACKEND": backend} if backend else {}
+        return [backend] if backend else []
     if cuda and _fits_cards(order, cuda):
-        return {}
-    drivers = [driver for newest, driver in FIRST_DRIVERS.items() if list(newest) <= order.newest_cuda]
-    return {"UV_TORCH_BACKEND": "auto", **({"UV_CUDA_DRIVER_VERSION": drivers[0]} if drivers else {})}
+        return []
+    if not order.newest_cuda:
+        return ["auto"]
+    return [f"cu{major}{minor}" for major, minor in CUDA_BUILDS if _fits_cards(order, [major, minor])]
 
 
 def _fits_cards(order: Order, cuda: list[int]) -> bool:

@@ -14,7 +14,7 @@ from typing import Final
 from deployments.spec.python.pins import BUILD_LIBRARY, Pins
 from workers.executors.docker.python.installer.gpu_builds import (
     TORCH_BACKEND,
-    choose_torch_variables,
+    list_torch_backends,
 )
 from workers.executors.docker.python.installer.project import Project
 from workers.executors.docker.python.installer.protocol import JOB_FOLDER, Failure, InstallError, Order
@@ -143,17 +143,18 @@ class Resolver:
 
     def _replace_torch(self, lock: UvLock, versions: Mapping[str, str]) -> Resolution | None:
         """Return the lock with what changes for PyTorch's own index; None if its build fits, or there is no other."""
-        variables = choose_torch_variables(self._order, versions)
+        backends = list_torch_backends(self._order, versions)
         is_chosen = any(TORCH_BACKEND.search(text) for text in self._project.settings)
-        if not (variables or is_chosen):
+        if not (backends or is_chosen):
             return None
         local = [f"--no-emit-package={name}" for name in lock.list_names(is_local=True)]
         arguments = self._add_pins([*self._project.list_sources(), *self._additions, *local], [])
-        requirements = (
-            self._try_other_build(arguments, variables) if variables else self._compile(arguments, {})
+        found = (
+            self._try_other_builds(arguments, backends) if backends else (self._compile(arguments, {}), {})
         )
-        if requirements is None:
+        if found is None:
             return None
+        requirements, variables = found
         from_servers = {package.name for package in lock.packages if package.kind in ("git", "url")}
         compiled = map_versions(requirements)
         unchanged = {
@@ -199,23 +200,26 @@ class Resolver:
         """Resolve with the project's own indexes, and again with PyTorch's if its build does not fit the machine."""
         arguments = self._add_pins(sources, constraints)
         requirements = self._compile(arguments, {})
-        variables = choose_torch_variables(self._order, map_versions(requirements))
-        if variables and (with_other_build := self._try_other_build(arguments, variables)):
-            return self._locate_local_packages(with_other_build, arguments, variables)
-        return self._locate_local_packages(requirements, arguments, {})
+        backends = list_torch_backends(self._order, map_versions(requirements))
+        requirements, variables = self._try_other_builds(arguments, backends) or (requirements, {})
+        return self._locate_local_packages(requirements, arguments, variables)
 
-    def _try_other_build(
-        self, arguments: Sequence[str | Path], variables: Mapping[str, str]
-    ) -> list[Requirement] | None:
-        try:
-            return self._compile(arguments, variables)
-        except InstallError as error:
-            # The first build still works on the CPU, and a job with a GPU is told if it does not fit.
-            # But one that has had such a build before waits for it.
-            had_own_build = self._order.gpu_platform and "+" in self._versions.get("torch", "")
-            passing = () if had_own_build else (Failure.INDEX_UNREACHABLE,)
-            if error.failure not in (Failure.REFUSED, *passing):
-                raise
+    def _try_other_builds(
+        self, arguments: Sequence[str | Path], backends: Sequence[str]
+    ) -> tuple[list[Requirement], dict[str, str]] | None:
+        """Return the requirements with the first backend that has them, and the variables that choose it."""
+        for backend in backends:
+            variables = {"UV_TORCH_BACKEND": backend}
+            try:
+                return self._compile(arguments, variables), variables
+            except InstallError as error:
+                # The first build still works on the CPU, and a job with a GPU is told if it does not fit.
+                # But one that has had such a build before waits for it.
+                had_own_build = self._order.gpu_platform and "+" in self._versions.get("torch", "")
+                if error.failure is Failure.INDEX_UNREACHABLE and not had_own_build:
+                    break
+                if error.failure is not Failure.REFUSED:
+                    raise
         return None
 
     def _add_pins(self, sources: Sequence[str | Path], constraints: Sequence[str]) -> list[str | Path]:
