@@ -76,12 +76,12 @@ def get_code_version(identity: Identity, key: str) -> CodeVersion:
             if upload.entries is None:
                 raise Refusal("files_missing", f"the site no longer has the code of {job.name}", status=409)
             return CodeVersion(job, version, spec, upload)
-    hint = "name a job of a script, or one with --upload"
+    hint = "name a job of a script, or one with an uploaded folder"
     raise Refusal("no_code", f"{job.name} is no job with an uploaded project", status=409, hint=hint)
 
 
 def _get_job(identity: Identity, key: str) -> tuple[Deployment, int | None]:
-    """A name may itself end like a version, as that of `train.py --data scans@2` does."""
+    """A name may itself end like a version, as that of `train.py scans@2` does."""
     try:
         return deployment_get(identity, key, to=EXEC), None
     except Refusal as refusal:

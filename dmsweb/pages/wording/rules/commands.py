@@ -49,6 +49,7 @@ PAGES: Final[Mapping[str, CommandPage | None]] = {
     "history": CommandPage("Versions", "deployment-versions", of_deployment=True),
     "cancel": CommandPage("Cancel the update", "deployment", of_deployment=True),
     "backups": CommandPage("Backups", "backups"),
+    "compare": None,  # hints name its options
     "restore": None,
     "rollback": None,  # hints name its options, which no page has
     "promote": CommandPage("Promote", "deployment", of_deployment=True),
