@@ -32,7 +32,7 @@ from workers.executors.docker.python.installer.uv_project import UvProject
 # The clock of files lags behind `time.time` by up to one tick of the kernel.
 CLOCK_TICK_S: Final = 0.01
 # The only files of an installation that neither copies nor compiles the project's files.
-_POINTER: Final = r"[^/]*\.(pth|dist-info)|_+editable.*|_virtualenv\.py|__pycache__"
+_POINTER: Final = r"[^/]*\.(pth|dist-info)|_+editable.*|_(virtualenv|dms_interrupt)\.py|__pycache__"
 # This would stand at the top of each log, so the frames of the build backend are left out.
 _TRACEBACK: Final = r"(?m)^( *)Traceback \(most recent call last\):\n(\1 .*\n)*"
 
