@@ -483,15 +483,20 @@ def test_cancelled_install_leaves_no_container_and_no_complete_environment(machi
 
 
 @pytest.mark.any_engine
-def test_install_after_a_power_cut_does_not_trust_the_unpacked_files(machine: Machine) -> None:
-    machine.run({"requirements.txt": "alpha"}, "")
+@pytest.mark.parametrize("requirements", ["large", "large\ngamma"])
+def test_install_after_a_power_cut_does_not_trust_the_unpacked_files(machine: Machine, requirements) -> None:
+    publish_wheel(
+        machine.index, "large", "1.0", files={"large/table.py": "#" * 2000}
+    )  # uv shares files of 1 KiB
+    machine.run({"requirements.txt": "large"}, "")
     (marker,) = machine.cache.glob("environments/*/versions.json")
     marker.unlink()
-    marker.parent.with_suffix(".begun").write_text("an earlier boot")
-    for module in machine.cache.glob("uv/archive-*/*/alpha/__init__.py"):
-        module.write_text("")
+    marker.parent.with_suffix(".begun").write_text("an earlier boot\nlarge")
+    (module,) = marker.parent.glob("lib/*/site-packages/large/table.py")
+    module.write_text("")
 
-    assert machine.run({"requirements.txt": "alpha"}, SHOW_ALPHA)[1] == "1.0"
+    script = "import os, large.table; print(os.path.getsize(large.table.__file__))"
+    assert machine.run({"requirements.txt": requirements}, script)[1] == "2000"
 
 
 @pytest.mark.any_engine

@@ -7,7 +7,7 @@ import json
 import os
 import shutil
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -29,6 +29,8 @@ EDITABLES: Final = "editables"
 LIBRARY_SETTINGS: Final = "settings"
 # This file is written last, so an environment that has it is complete.
 VERSIONS: Final = "versions.json"
+# Beside an environment that is being installed, a file with this suffix has the id of the boot, and the packages.
+BEGUN: Final = ".begun"
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 # A new environment takes bytecode from this many others.
 BYTECODE_SOURCES: Final = 4
@@ -87,16 +89,15 @@ class SharedEnvironment:
         return versions
 
     def _install(self, uv: Uv) -> None:
-        begun = self.folder.with_suffix(".begun")
-        if begun.exists() and begun.read_text() != BOOT_ID.read_text():
-            # After a power cut, the files that uv has just unpacked into its cache may be empty.
-            resolution = self._resolution
-            names = [
-                *map_versions([*resolution.resolved, *resolution.locked]),
-                *resolution.uv_lock.list_names(is_local=False),
-            ]
-            uv.run("cache", "clean", *names, *(f"{name}-headless" for name in OPENCV_WITH_WINDOWS))
-        _write_durably(begun, BOOT_ID.read_text())
+        resolution = self._resolution
+        names = [
+            *map_versions([*resolution.resolved, *resolution.locked]),
+            *resolution.uv_lock.list_names(is_local=False),
+            *(f"{name}-headless" for name in OPENCV_WITH_WINDOWS),
+        ]
+        _discard_interrupted_installs(uv, self.folder.parent, names)
+        begun = self.folder.with_suffix(BEGUN)
+        _write_durably(begun, "\n".join([BOOT_ID.read_text().strip(), *names]))
         shutil.rmtree(self.folder, ignore_errors=True)
         uv.run("venv", "--no-project", "--python", sys.executable, self.folder)
         # A package that is built without isolation needs PyTorch first, which is either locked or replaced.
@@ -155,6 +156,28 @@ class SharedEnvironment:
         ]
         for requirement in requirements:  # one by one, because the later has all modules of the earlier
             uv.install(self.folder, "--reinstall", requirement)
+
+
+def _discard_interrupted_installs(uv: Uv, environments: Path, needed: Sequence[str]) -> None:
+    """Delete what uv was unpacking when the machine went off. After a power cut, those files may be empty.
+
+    Any environment could get them from uv's cache, which keeps a file for as long as an environment links to it.
+    """
+    with (environments / "recovery.lock").open("a") as lock_file:
+        fcntl.flock(lock_file, fcntl.LOCK_EX)
+        interrupted: dict[Path, list[str]] = {}
+        for begun in environments.glob(f"*{BEGUN}"):
+            with suppress(FileNotFoundError):  # another job has just finished
+                boot_id, _, names = begun.read_text().partition("\n")
+                if boot_id != BOOT_ID.read_text().strip():
+                    interrupted[begun] = names.split()
+        for folder in (begun.with_suffix("") for begun in interrupted):
+            if not (folder / VERSIONS).exists():
+                shutil.rmtree(folder, ignore_errors=True)
+        if interrupted:
+            uv.run("cache", "clean", *sorted(set(needed).union(*interrupted.values())))
+        for begun in interrupted:
+            begun.unlink()
 
 
 def _link_bytecode(source: Path, target: Path) -> None:
