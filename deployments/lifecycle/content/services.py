@@ -184,9 +184,8 @@ class RevisionBuilder:
     def _reuse_files_and_pin(self, spec: AllocationSpec, old: AllocationSpec, source: str) -> AllocationSpec:
         old_workload = old.workload
         workload = spec.workload
-        if (
-            RUN_FOLDER not in self._deployment.metadata
-        ):  # `run` starts its job in any case, with today's times
+        # `run` starts its job in any case, and its files need today's times.
+        if RUN_FOLDER not in self._deployment.metadata:
             workload = self._files.reuse_identical_bundles(workload, old_workload)
         if is_translated_from_compose(source) and self._triggers is not ChangeTriggers.EARLIER_IMAGE:
             workload = (

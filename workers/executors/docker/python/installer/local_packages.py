@@ -10,7 +10,7 @@ import os
 import re
 import shutil
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -32,7 +32,7 @@ from workers.executors.docker.python.installer.uv_project import UvProject
 # The clock of files lags behind `time.time` by up to one tick of the kernel.
 CLOCK_TICK_S: Final = 0.01
 # The only files of an installation that neither copies nor compiles the project's files.
-_POINTER: Final = r"[^/]*\.(pth|dist-info)|_+editable.*|_(virtualenv|dms_interrupt)\.py|__pycache__"
+_POINTER: Final = r"[^/]*\.(pth|dist-info)|_+editable.*|__pycache__"
 # This would stand at the top of each log, so the frames of the build backend are left out.
 _TRACEBACK: Final = r"(?m)^( *)Traceback \(most recent call last\):\n(\1 .*\n)*"
 
@@ -101,8 +101,9 @@ class LocalPackages:
         except InstallError:
             install(variables)
         outermost = [folder for folder in set(folders) if set(folders).isdisjoint(folder.parents)]
-        if _has_only_pointers() and not any(_has_new_files(folder, began_at) for folder in outermost):
-            keep_files(set(_iter_files(JOB_ENVIRONMENT)) - before, JOB_ENVIRONMENT, kept)
+        added = set(_iter_files(JOB_ENVIRONMENT)) - before
+        if _are_only_pointers(added) and not any(_has_new_files(folder, began_at) for folder in outermost):
+            keep_files(added, JOB_ENVIRONMENT, kept)
 
 
 def _catch_refusal(install: Callable[[], None]) -> str:
@@ -116,10 +117,11 @@ def _catch_refusal(install: Callable[[], None]) -> str:
     return ""
 
 
-def _has_only_pointers() -> bool:
+def _are_only_pointers(files: Iterable[Path]) -> bool:
     packages = get_site_packages(JOB_ENVIRONMENT)
     are_editable = ('"editable":true' in origin.read_text() for origin in packages.glob("*/direct_url.json"))
-    return all(are_editable) and all(re.fullmatch(_POINTER, path.name) for path in packages.iterdir())
+    tops = {file.relative_to(packages).parts[0] for file in files if packages in file.parents}
+    return all(are_editable) and all(re.fullmatch(_POINTER, top) for top in tops)
 
 
 def _has_new_files(folder: Path, since: float) -> bool:
