@@ -79,7 +79,7 @@ def get_cgroup_path(site: MachineLayout) -> str:
 
 
 def start(site: MachineLayout) -> None:
-    """Start the engine of a site, wait until it answers, and load the base image. Raises Refusal."""
+    """Start the engine of a site, wait until it answers, and load the site's own images. Raises Refusal."""
     if is_responding(site):
         return
     log = site.folder / "engine.log"
@@ -88,8 +88,8 @@ def start(site: MachineLayout) -> None:
         until = time.monotonic() + NUMBERS.testbed_engine_timeout_s
         while time.monotonic() < until and process.poll() is None:
             if is_responding(site):
-                if not site.is_bare:  # that site builds the image from the programs that it finds
-                    _load_base_image(site)
+                if not site.is_bare:  # that site builds them from the programs that it finds
+                    _load_base_images(site)
                 return
             time.sleep(POLL_S)
         process.kill()
@@ -163,13 +163,14 @@ def _remove_stale_pid_file(path: Path, settings: str) -> None:
             path.unlink()
 
 
-def _load_base_image(site: MachineLayout) -> None:
+def _load_base_images(site: MachineLayout) -> None:
+    """Otherwise, all sites would build them at once during the first deployment, which needs them."""
     try:
         with _open_client(site) as client:
-            base_image.ensure_base_image(client, timeout_s=NUMBERS.testbed_engine_timeout_s)
+            base_image.build_missing_base_images(client, timeout_s=NUMBERS.testbed_engine_timeout_s)
     except DockerException as error:
         raise Refusal(
-            "testbed_failed", f"{site.name}: the base image cannot be built: {error}", status=500
+            "testbed_failed", f"{site.name}: the base images cannot be built: {error}", status=500
         ) from None
 
 
