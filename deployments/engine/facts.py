@@ -36,7 +36,7 @@ from deployments.rules.states import (
 )
 from deployments.rules.versions import DesiredAllocation, choose_canaries
 from deployments.spec.ensemble.groups import collect_replica_groups
-from deployments.spec.ensemble.model import UpdateSpec
+from deployments.spec.ensemble.model import AllocationType, UpdateSpec
 from deployments.storage.recovery.rules import Recovery
 
 
@@ -146,6 +146,13 @@ class DeploymentFacts:
     def launching(self) -> bool:
         """Whether it is starting as a whole. Only a launch has a deadline, and fails if one instance fails."""
         return self.running_at is None and self.status is not Status.UPDATING
+
+    @property
+    def is_single_job(self) -> bool:
+        """Whether it is a deployment of this site with one task, which can start over without affecting others."""
+        if self.job is not None or len(self.version) != 1:
+            return False
+        return all(desired.spec.type == AllocationType.TASK for desired in self.version.values())
 
     @cached_property
     def redundant(self) -> bool:

@@ -23,6 +23,7 @@ from deployments.engine.rules import restores
 from deployments.engine.subjects import Instance, JobFacts, MachineFacts, PartFacts, Predecessor
 from deployments.engine.update.active_update import find_last_move_time, load_update_facts
 from deployments.lifecycle.allocation.rules.health import UNREADY, NonBlockingAllocations
+from deployments.lifecycle.allocation.rules.start_faults import START_CAUSES, START_MACHINES_MAX
 from deployments.lifecycle.allocation.services.health import load_non_blocking_allocations
 from deployments.lifecycle.allocation.services.uptime import find_worst_problem
 from deployments.lifecycle.nodes.selectors import find_offline_sleeper
@@ -32,6 +33,7 @@ from deployments.lifecycle.version.selectors import (
     load_version_allocations,
 )
 from deployments.models import EXPECTED_TO_RUN, Deployment
+from deployments.placement.bids.services.failed_starts import list_failed_starts
 from deployments.placement.queue.services.queue import explain_lost_permission
 from deployments.remote.lending.pauses import find_evicting_pauses
 from deployments.remote.rules.leases import LOST_TIMEOUT
@@ -159,6 +161,8 @@ def _build_facts(
         ended = deployment.instances.filter(reason__in=ENDED_BY_PROVIDER, created_at__gte=started_at)
         ended_rounds = ended.order_by().values("round").distinct().count()
         facts = replace(facts, setbacks=ended_rounds)
+    if facts.is_single_job and any(instance.cause in START_CAUSES for instance in instances):
+        facts = _mark_failed_starts(deployment, facts)
     if facts.waking and (sleeper := find_offline_sleeper(deployment)):
         facts = replace(facts, offline_reason=explain_wait(sleeper.instance.node.name, sleeper.absence, now))
     if facts.groups and any(instance.status is AllocationStatus.FAILED for instance in instances):
@@ -168,6 +172,18 @@ def _build_facts(
     # An instance may go missing again within this step.
     placing = facts.missing or facts.status is Status.UPDATING or facts.redundant
     return _add_round_facts(deployment, facts) if deployment.attempt and placing else facts
+
+
+def _mark_failed_starts(deployment: Deployment, facts: DeploymentFacts) -> DeploymentFacts:
+    """Return the facts in which a job leaves the machines that could not start it, while others are left to try."""
+    if facts.update or any(desired.pinned or desired.spec.volumes for desired in facts.version.values()):
+        return facts
+    starts = list_failed_starts(deployment)
+    tried = {start.node_id for start in starts}
+    may_leave = 0 < len(tried) < START_MACHINES_MAX and Node.known.exclude(pk__in=tried).exists()
+    keys = {start.key for start in starts if may_leave or start.desired == Desired.RETIRE}
+    marked = (replace(instance, tries_elsewhere=instance.key in keys) for instance in facts.instances)
+    return replace(facts, instances=tuple(marked))
 
 
 def _load_group_failures(deployment: Deployment, facts: DeploymentFacts) -> dict[str, tuple[datetime, ...]]:

@@ -89,6 +89,7 @@ class Instance:
     attempt: int = 0
     begun: bool = False  # its node was asked for an attempt
     has_run: bool = False  # one of its attempts has started
+    tries_elsewhere: bool = False  # its machine could not start it, and another one may
     prepared: bool = False
     up_at: datetime | None = None
     health: str = HealthState.NONE

@@ -1,14 +1,25 @@
-"""The version of CUDA that an image declares, by its tag or its variables.
+"""The version of CUDA that an image declares, by its tag or its variables, and the versions that cards can run.
 
 A driver runs programs of all minor versions of its CUDA, but none of a later major version. Each version of CUDA
 also has code for only some generations of cards, which their compute capability names.
 """
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
-from node.machine.rules.gpus import parse_version
+from capabilities.rules.refusal import Reason
+from deployments.spec.python.frameworks import (
+    CUDA,
+    GPU_CHECK_VARIABLE,
+    HIP,
+    TORCH_WITH_VOLTA,
+    XPU,
+    Cards,
+    Framework,
+    describe_unusable_gpu,
+)
+from node.machine.rules.gpus import AMD, INTEL, NVIDIA, Gpu, normalize_gpu_vendor, parse_version
 
 # With this variable, NVIDIA's toolkit skips its own check.
 DISABLE_REQUIRE: Final = "NVIDIA_DISABLE_REQUIRE"
@@ -20,7 +31,11 @@ TURING: Final = "7.5"
 VOLTA: Final = "7.0"
 # See TORCH_CUDA_ARCH_LIST in PyTorch's `.ci/manywheel`: later builds begin with Turing, or in 2.8 to 2.10 with Volta.
 LAST_TORCH_CUDA_BEFORE_TURING: Final = (12, 6)
-_TORCH_WITH_VOLTA: Final = ((2, 8), (2, 9), (2, 10))
+# The first CUDA with code for a generation, by its compute capability: Blackwell, Hopper, Ampere, and all before.
+_FIRST_CUDA: Final = {(10, 0): FIRST_CUDA_FOR_BLACKWELL, (9, 0): (11, 8), (8, 0): (11, 0), (0, 0): (10, 0)}
+# A driver runs all minor versions of its major version. This stands for the last one, which is not known yet.
+ANY_MINOR: Final = 99
+_PLATFORMS: Final = {NVIDIA: CUDA, AMD: HIP, INTEL: XPU}
 _TORCH_VERSION: Final = re.compile(r"torch[-:]v?(2\.[0-9]+)")
 _IN_NAME: Final = re.compile(r"\b(?:cuda[-:]?(1[0-9])(?:\.([0-9]{1,2}))?|cu(?:da)?(1[0-9])([0-9]))\b")
 _IN_VARIABLE: Final = re.compile(r"(?:CUDA_VERSION=|NVIDIA_REQUIRE_CUDA=cuda>=)([0-9][0-9.]*)")
@@ -57,7 +72,7 @@ def find_min_compute_capability(image: str, environment: Iterable[str]) -> str:
     if not _is_pytorch(image) or cuda <= LAST_TORCH_CUDA_BEFORE_TURING:
         return ""
     version = _TORCH_VERSION.search(image)
-    return TURING if version and parse_version(version[1]) not in _TORCH_WITH_VOLTA else VOLTA
+    return TURING if version and parse_version(version[1]) not in TORCH_WITH_VOLTA else VOLTA
 
 
 def predates_blackwell(cuda: tuple[int, int]) -> bool:
@@ -74,6 +89,31 @@ def find_max_compute_capability(image: str, environment: Iterable[str]) -> str:
     return (
         LAST_CAPABILITY_BEFORE_BLACKWELL if cuda and _is_pytorch(image) and predates_blackwell(cuda) else ""
     )
+
+
+def derive_cards(gpus: Sequence[Gpu]) -> Cards:
+    """Return the platform of a job's GPUs, and the CUDA of those builds of PyTorch that can use them all."""
+    platform = _PLATFORMS.get(normalize_gpu_vendor(gpus[0].vendor), "") if gpus else ""
+    if platform != CUDA or not all(gpu.traits.cuda and gpu.traits.compute_capability for gpu in gpus):
+        return Cards(platform)
+    capabilities = [parse_version(gpu.traits.compute_capability) for gpu in gpus]
+    oldest = next(cuda for capability, cuda in _FIRST_CUDA.items() if max(capabilities) >= capability)
+    newest = (parse_version(gpus[0].traits.cuda)[0], ANY_MINOR)
+    if min(capabilities) >= parse_version(TURING):
+        return Cards(CUDA, oldest, newest)
+    is_volta = min(capabilities) >= parse_version(VOLTA)
+    return Cards(CUDA, oldest, min(newest, LAST_TORCH_CUDA_BEFORE_TURING), is_volta)
+
+
+def explain_unusable_gpus(jobs: Iterable[Sequence[Framework]], offered: Sequence[Gpu]) -> Reason | None:
+    """Return why the frameworks of one of the jobs can use none of a machine's cards; None if all jobs can."""
+    kinds = [derive_cards([gpu]) for gpu in offered]
+    for frameworks in jobs:
+        faults = [cards.platform and describe_unusable_gpu(frameworks, cards) for cards in kinds]
+        if faults and all(faults):
+            hint = f"change the dependencies, or add another machine; -e {GPU_CHECK_VARIABLE}=off runs it as it is"
+            return Reason("gpu_build", faults[0], "gpus", available=offered[0].kind, hint=hint)
+    return None
 
 
 def _is_pytorch(image: str) -> bool:

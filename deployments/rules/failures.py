@@ -19,6 +19,7 @@ from deployments.rules.limit_hints import (
 )
 from deployments.rules.reasons import ReasonLine, fill_reason_fields
 from deployments.spec.ensemble.choices import LIMIT
+from deployments.spec.python.frameworks import GPU_CHECK_VARIABLE
 from node.machine.rules.quantities import format_byte_size
 from node.pages.rules.formats import format_time_span
 
@@ -53,6 +54,7 @@ class Cause(StrEnum):
     MAX_RUNTIME = "max_runtime"
     IDLE_GPUS = "idle_gpus"
     GPU_FAILED = "gpu_failed"  # its card is faulty, so it gets another one
+    GPU_UNUSABLE = "gpu_unusable"  # none of its Python packages can compute on its card
     EXITED = "exited"  # a service has exited with code 0
     DEPENDENCY_FAILED = "dependency_failed"
     NODE_LOST = "node_lost"
@@ -118,6 +120,10 @@ CAUSES: Mapping[str, tuple[str, str]] = {
         "ask the machine's owner for more time, or continue when it has work: {start}",
     ),
     Cause.GPU_FAILED: ("a GPU that works", f"the machine's owner can examine the card with {DMS} doctor"),
+    Cause.GPU_UNUSABLE: (
+        "packages that can use its GPU",
+        f"change the dependencies, or ask for another GPU; -e {GPU_CHECK_VARIABLE}=off runs it as it is",
+    ),
     Cause.IMAGE_MISSING: (
         "an image that exists",
         "correct the image's name and tag, or push it to the registry",
@@ -226,6 +232,7 @@ CAUSE_LABELS: Mapping[str, str] = {
     Cause.OOM_KILLED: "killed for memory",
     Cause.IDLE_GPUS: "idle GPUs",
     Cause.GPU_FAILED: "faulty GPU",
+    Cause.GPU_UNUSABLE: "unusable GPU",
     Cause.NODE_LOST: "machine lost",
     Cause.STOPPED_THERE: "stopped by its lender",
 }

@@ -46,6 +46,8 @@ class ServiceFailed(Statement):
             return f"{subject} ended: {self.end}"
         if cause is Cause.EXIT_CODE:
             return f"{subject} failed with {self.end}"
+        if cause is Cause.GPU_UNUSABLE and self.end.detail:
+            return f"{subject}: {self.end.detail}"
         if cause in (Cause.BUILD_FAILED, Cause.INSTALL_FAILED, Cause.START_FAILED, Cause.DEPENDENCY_FAILED):
             return f"{subject}: {self.end}"
         return f"{subject} failed: {self.end}" if cause or self.end.detail else f"{subject} failed"

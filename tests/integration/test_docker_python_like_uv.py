@@ -17,8 +17,6 @@ from tests.integration.docker_rig import Rig
 from tests.integration.python_machine import INDEX_URL, Machine, start_machine
 from tests.support.folders import write_files
 from tests.support.python_jobs import publish_wheel, write_wheel
-from workers.executors.docker.python import rules
-from workers.executors.docker.python.installer.protocol import Order
 from workers.executors.order import Mount
 
 # It builds one module, which tells the settings of its build, and whether that could import gamma.
@@ -325,40 +323,6 @@ def test_pytorch_fits_the_machine_unless_the_project_has_locked_it(machine: Mach
     assert read_versions(output) == {"beta": "2.0", "tools": "1", "vision": "1.0", **torch}
     shutil.rmtree(machine.cache)
     assert run_in_folder(machine, top, "python probe.py", pins=pins, **options) == (pins, output)
-
-
-@pytest.mark.parametrize(
-    ("file", "newest_cuda", "wanted", "build"),
-    [
-        ("requirements.txt", [12, 99], "torch", "2.14+cu126"),
-        ("requirements.txt", [12, 99], "torch==2.9", "2.9+cu128"),
-        ("pyproject.toml", [12, 6], "torch", "2.14+cu126"),
-    ],
-    ids=["driver 570", "release of another index", "GTX 1080"],
-)
-@pytest.mark.any_engine
-def test_older_driver_or_card_gets_a_build_for_it_and_not_the_newer_one_for_the_cpu(
-    machine: Machine,
-    monkeypatch: pytest.MonkeyPatch,
-    file: str,
-    newest_cuda: list[int],
-    wanted: str,
-    build: str,
-) -> None:
-    card = {"gpu_platform": "cuda", "oldest_cuda": [10, 0], "newest_cuda": newest_cuda}
-    monkeypatch.setattr(rules, "Order", lambda **fields: Order(**fields | card))
-    publish_wheel(machine.index, "nvidia-cuda-runtime", "13.0")
-    for version in ("2.9", "2.16"):
-        publish_wheel(machine.index, "torch", version, requires=["nvidia-cuda-runtime"])
-    for version in ("2.16+cpu", "2.16+cu132", "2.14+cu126", "2.9+cu128", "2.8+cu129"):
-        publish_wheel(machine.index / "whl" / version.partition("+")[2], "torch", version)
-    text = format_project("lab", wanted) if file == "pyproject.toml" else wanted
-    top = write_files(machine.folder / "lab", {file: text, "probe.py": PROBE})
-    options = {"python": {"dependencies": file}, "environment": machine.imitate_pytorch_index()}
-
-    _, output = run_in_folder(machine, top, "python probe.py", **options)
-
-    assert read_versions(output) == {"torch": build}
 
 
 @pytest.mark.any_engine

@@ -1,6 +1,6 @@
 """The rules by which an orchestrator retires instances. `placement` then places the missing allocations."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime
 
 from capabilities.rules.statements import PlainText, Statement
@@ -15,6 +15,7 @@ from deployments.rules.failures import WRITTEN_OFF, Cause
 from deployments.rules.states import AllocationStatus, Desired, Interruption
 from deployments.spec.ensemble.model import AllocationType
 from deployments.statements.absences import OwnMachineGivenUp, OwnMachineLost
+from deployments.statements.failures import ServiceFailed, build_end_cause
 from deployments.statements.launch import LostDuringLaunch
 from deployments.statements.placement import AskingOtherMachines, LookingAgain, ReservationRefused
 from deployments.statements.replacement import (
@@ -43,7 +44,7 @@ def can_relocate(instance: Instance) -> bool:
     ended_unexpectedly = instance.phase in (Phase.ABORTED, Phase.ENDED_BESIDE, Phase.ENDED)
     if not ended_unexpectedly or instance.status is not AllocationStatus.FAILED:
         return False
-    if instance.cause == Cause.GPU_FAILED:
+    if instance.cause == Cause.GPU_FAILED or instance.tries_elsewhere:
         return True
     if not instance.site:
         return instance.cause == Cause.NODE_LOST  # nothing else is written off on a node of this site
@@ -55,7 +56,7 @@ def can_relocate(instance: Instance) -> bool:
 def choose_displacement_news(retired: Iterable[Instance]) -> News | None:
     """Return the notification for the owner if instances that should run are retired because of their machine."""
     for instance in retired:
-        if not instance.current or instance.desired is not Desired.RUN:
+        if not instance.current or instance.desired is not Desired.RUN or instance.tries_elsewhere:
             continue
         if instance.machine.reclaimed or instance.cause == Cause.EVICTED:
             return News.EVICTED
@@ -108,7 +109,14 @@ def retry_broken_launch(facts: DeploymentFacts, now: datetime) -> Iterator[Actio
     yield from retire_or_discard(reason, launched)
 
 
-def _explain_launch_losses(facts: DeploymentFacts, launched: Iterable[Instance]) -> Statement | None:
+def _explain_launch_losses(facts: DeploymentFacts, launched: Sequence[Instance]) -> Statement | None:
+    if unstarted := [
+        instance for instance in launched if instance.tries_elsewhere and can_relocate(instance)
+    ]:
+        # The detail may be pages of output, and follows if the launch fails.
+        return ServiceFailed(
+            unstarted[0].name, build_end_cause(unstarted[0].cause), unstarted[0].machine.name
+        )
     by_gpu_failed = group_instances(
         filter(can_relocate, launched), lambda instance: instance.cause == Cause.GPU_FAILED
     )

@@ -20,6 +20,7 @@ from deployments.remote.rules.offline import find_pause_reason
 from deployments.rules.failures import ENDED_BY_PROVIDER, Cause
 from deployments.rules.reasons import (
     LENDING,
+    TRANSIENT,
     ReasonLine,
 )
 from deployments.rules.states import WANTED, AllocationStatus, Desired, Interruption, Status, awaits_resume
@@ -214,6 +215,12 @@ def _check_placement(facts: DeploymentFacts, now: datetime) -> Fail | None:
         case RoundFailed() if placement.awaits_late_bids(facts, facts.bidding, now):
             return None
         case RoundFailed(nodes, lines) if placement.find_enqueue_action(facts, facts.bidding, now) is None:
+            if unstarted := [instance for instance in facts.current.values() if instance.tries_elsewhere]:
+                busy = tuple(line for line in lines if line.get("passing") == TRANSIENT)
+                return Fail(
+                    wording.explain_failure(unstarted[0]),
+                    wording.build_failure_reasons(facts, unstarted) + busy,
+                )
             reason = build_placement_failure(nodes, lines)
             return Fail(QueueTimedOut(reason) if placement.has_queue_timed_out(facts, now) else reason, lines)
     return None

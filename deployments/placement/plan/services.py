@@ -25,7 +25,12 @@ from deployments.lifecycle.rights.rules import is_affected_by_restrictions
 from deployments.lifecycle.rights.services import list_restriction_warnings, resolve_container_rights
 from deployments.models import Deployment
 from deployments.placement.bids.rules.request import RequestedEnsemble
-from deployments.placement.bids.rules.signed import BidResponse, BidTerms, parse_bid_response
+from deployments.placement.bids.rules.signed import (
+    BidResponse,
+    BidTerms,
+    parse_bid_response,
+    refuse_unusable_gpus,
+)
 from deployments.placement.bids.services import bidding
 from deployments.placement.bids.services.alternatives import compute_alternatives
 from deployments.placement.bids.services.bid_terms import Bidder, resolve_public_hosts
@@ -199,9 +204,14 @@ def _sort_site_responses(
     """Return the bids of other sites, the reasons of their refusals, and the problem with each site that has one."""
     priced, reasons, problems = list[PricedBid](), list[ReasonLine](), dict[str, str]()
     providers = ContractProviders(requested.contracts)
+    frameworks = {node.name: node.frameworks for node in requested.nodes}
     for peer, bids, reason in responses:
         barred = [_explain_barred_bid(providers, requested, peer, response) for response in bids]
-        usable = [response for response, bar_reason in zip(bids, barred, strict=True) if not bar_reason]
+        usable = [
+            refuse_unusable_gpus(response, frameworks.get(response.ensemble_node, ()))
+            for response, bar_reason in zip(bids, barred, strict=True)
+            if not bar_reason
+        ]
         reasons += _collect_site_bids(peer, usable, priced)
         if problem := max([reason, *barred]):
             problems[peer.did] = problem

@@ -3,7 +3,6 @@
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from itertools import chain
 from types import MappingProxyType
 
 from django.db.models import Max
@@ -19,13 +18,14 @@ from deployments.lifecycle.version.selectors import (
     load_version_allocations,
     load_version_ensemble,
 )
-from deployments.models import LOCK_ORDER, Allocation, ArrayTask, Contract, Deployment, JobShell
+from deployments.models import LOCK_ORDER, Allocation, Contract, Deployment, JobShell
 from deployments.placement.bids.rules.request import (
     list_static_ports,
     sum_node_resources,
     to_ledger_resources,
 )
 from deployments.placement.bids.rules.signed import BidTerms
+from deployments.placement.bids.services.job_packages import find_array_pins
 from deployments.placement.bids.services.predecessors import (
     NO_OUTDATED_INSTANCES,
     OutdatedInstances,
@@ -123,7 +123,7 @@ def commit_placement(
             if spec.results and not deployment.site:
                 _plan_resume(deployment, row)
             if spec.workload.python and deployment.is_array_task:
-                row.pins = _find_array_pins(deployment, name)
+                row.pins = find_array_pins(deployment, name)
             elif spec.workload.python and deployment.is_shell:
                 row.pins = (
                     JobShell.objects.filter(deployment=deployment).values_list("job__pins", flat=True).first()
@@ -138,15 +138,6 @@ def commit_placement(
                 )
             rows.append(row)
     return Allocation.objects.bulk_create(rows)
-
-
-def _find_array_pins(task: Deployment, name: str) -> object:
-    """Return the package versions of a task's earlier try, or else of another task, so that results can be compared."""
-    started = Allocation.objects.filter(deployment__series=task.series, name=name, pins__isnull=False)
-    pins = started.order_by().values_list("pins", flat=True)
-    # Only a repeated task is searched by its name, which takes longer the more tasks have run.
-    is_repeated = ArrayTask.objects.filter(deployment=task, tries__gt=1).exists()
-    return next(chain(pins.filter(deployment__name=task.name)[:1] if is_repeated else (), pins[:1]), None)
 
 
 def _plan_resume(deployment: Deployment, row: Allocation) -> None:

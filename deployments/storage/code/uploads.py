@@ -59,16 +59,22 @@ def find_uploaded_pins(owner: Identity, workload: Workload) -> Pins | None:
     """Return the versions that a project has because it is the fetched code of an earlier job."""
     if (mount := find_project_mount(workload)) is None:
         return None
-    name = VERSIONS_FILE.encode()
     with suppress(Refusal):  # the start says that the upload is missing
-        store = locate_bundle_store(owner, mount.bundle)
-        # The list is sorted, and may be long.
-        for entry in takewhile(
-            lambda entry: entry.path_segments <= (name,), store.read_entries(mount.bundle)
-        ):
-            if entry.path == name and entry.size <= PINS_MAX_CHARACTERS:
-                return parse_versions_file(b"".join(store.content(entry)).decode(errors="replace"))
+        return parse_versions_file(
+            read_uploaded_text(owner, mount.bundle, VERSIONS_FILE, PINS_MAX_CHARACTERS)
+        )
     return None
+
+
+def read_uploaded_text(owner: Identity, bundle: str, path: str, max_bytes: int) -> str:
+    """Return the text of a file in an upload; empty if it is not there, or too large."""
+    store, name = locate_bundle_store(owner, bundle), os.fsencode(posixpath.normpath(path))
+    segments = tuple(name.split(b"/"))
+    # The list is sorted, and may be long.
+    for entry in takewhile(lambda entry: entry.path_segments <= segments, store.read_entries(bundle)):
+        if entry.path == name and entry.size <= max_bytes:
+            return b"".join(store.content(entry)).decode(errors="replace")
+    return ""
 
 
 @dataclass(frozen=True)

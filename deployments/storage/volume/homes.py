@@ -19,6 +19,8 @@ from capabilities.rules.snapshot import read_once
 from deployments.models import Allocation, BidRequest, Deployment
 from deployments.placement.bids.rules.request import RequestedEnsemble, RequestedNode
 from deployments.placement.bids.services.bidding import list_location_mismatches
+from deployments.placement.bids.services.failed_starts import explain_avoided_machines
+from deployments.placement.bids.services.job_packages import list_node_frameworks
 from deployments.placement.bids.services.predecessors import build_deployment_claimant
 from deployments.rules import states
 from deployments.rules.events import EventKind
@@ -263,13 +265,19 @@ def build_deployment_bid_request(
         for name, homes in places.items()
         if name not in moving and not _may_leave(deployment, homes)
     }
-    return _pin_to_volume_homes(
-        replace(
-            RequestedEnsemble.from_ensemble(ensemble, names), claimant=build_deployment_claimant(deployment)
-        ),
-        held,
-        deployment.pk,
+    requested = replace(
+        RequestedEnsemble.from_ensemble(ensemble, names), claimant=build_deployment_claimant(deployment)
     )
+    requested = _pin_to_volume_homes(requested, held, deployment.pk)
+    nodes = (
+        replace(node, frameworks=list_node_frameworks(deployment, ensemble, node.name))
+        for node in requested.nodes
+    )
+    requested = replace(requested, nodes=tuple(nodes))
+    if deployment.only_tasks and len(ensemble.allocations) == 1 and not update:
+        is_pinned = any(node.peer for node in requested.nodes)
+        return requested.avoid_machines(explain_avoided_machines(deployment, is_pinned=is_pinned))
+    return requested
 
 
 def _pin_to_volume_homes(

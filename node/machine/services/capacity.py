@@ -9,6 +9,7 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Reason
 from node.machine.rules import ledger as rules
 from node.machine.rules.gpu_state import GpuState
+from node.machine.rules.gpus import Gpu
 from node.machine.rules.hardware import UsageDocument
 from node.machine.rules.ledger import UNITS, LedgerItem
 from node.machine.rules.ports import build_port_shortage_reason, list_static_port_conflicts
@@ -70,6 +71,7 @@ class CapacityChecker:
         self._gpu_demands = list[Resources]()
         self._static_ports = set[int]()
         self._dynamic_port_count = 0
+        self.offered_gpus = list[Gpu]()
         onboarding = find_onboarding(node)
         now = timezone.now()
         self._onboarded = onboarding is not None
@@ -78,6 +80,7 @@ class CapacityChecker:
         account = load_ledger_account(node, now)
         measured = resolve_machine_usage(node, usage)
         capacity = compute_free_capacity(node, onboarding, account, measured, claimant)
+        self.offered_gpus += (state.gpu for state in capacity.headroom.gpu_states)
         self._node = node
         self._empty = empty
         self._ahead = ahead

@@ -26,7 +26,8 @@ pytestmark = [pytest.mark.xdist_group("week"), pytest.mark.timeout(1_500)]
 
 PORTS = {"index": 8801, "hub": 8802}
 VARIABLES = f"UV_DEFAULT_INDEX=http://{INTERNET}:8801/simple HF_ENDPOINT=http://{INTERNET}:8802"
-IMAGE = replace(PYTHON_FOR_TORCH, layout=f"ENV {VARIABLES}\n{PYTHON_FOR_TORCH.layout}")
+# A simulated card cannot compute.
+IMAGE = replace(PYTHON_FOR_TORCH, layout=f"ENV DMS_GPU_CHECK=off {VARIABLES}\n{PYTHON_FOR_TORCH.layout}")
 WHEELS = Wheels((TORCH, "transformers", "accelerate"))
 COMMAND = ("run", "--gpu", "1", "--secret", "HF_TOKEN", "train.py")
 PRIVATE = "a-private-word"

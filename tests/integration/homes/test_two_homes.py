@@ -54,7 +54,4 @@ def test_readme_trains_the_example_in_another_home(tmp_path: Path) -> None:
     assert output.count("running on ") == 1
     assert "finished: out/model.pt" in output
     assert (project / "out/model.pt").stat().st_size > 0
-    # The card is simulated, and so the index has only the build for the CPU.
-    for text in (output, shown):
-        assert "cannot use this machine's GPU, because it is built for the CPU" in text
     assert re.search(r"Python 3\.[\d.]+ with .*torch 2\.", shown)

@@ -26,6 +26,7 @@ PYTHON_WITH_WHEELS = replace(
     PYTHON_FOR_TORCH,
     contents=(*PYTHON_FOR_TORCH.contents, Wheels((TORCH, "numpy", "lightning==2.6.*"))),
     files={"/etc/uv/uv.toml": 'no-index = true\nfind-links = ["/opt/wheels"]\n'},
+    layout=f"{PYTHON_FOR_TORCH.layout}ENV DMS_GPU_CHECK=off\n",  # a simulated card cannot compute
 )
 # This slows every training down, so that the unchanged example lasts as long as the test needs it.
 SLOW_STEPS = """

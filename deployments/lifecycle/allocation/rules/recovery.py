@@ -41,6 +41,7 @@ PERMANENT_CAUSES: Final = frozenset(
         "disk_limit",
         "idle_gpus",
         "gpu_failed",
+        "gpu_unusable",
     }
 )
 

@@ -33,12 +33,25 @@ START_FAULTS: Final[Mapping[Cause, Persistence]] = {
     Cause.DISK_LIMIT: Persistence.PERMANENT,
     # The attempt ends, so that the engine can give the instance another card, or wait for this one.
     Cause.GPU_FAILED: Persistence.PERMANENT,
+    Cause.GPU_UNUSABLE: Persistence.PERMANENT,
     # The execution was stopped or removed during its start.
     Cause.STOPPED: Persistence.PERMANENT,
     Cause.GONE: Persistence.PERMANENT,
 }
 # A transient fault with one of these causes comes from the machine itself, and may be gone within seconds.
 MACHINE_CAUSES: Final = frozenset({Cause.START_FAILED, Cause.IMAGE_MISSING, Cause.CONFINEMENT})
+# A start that ends with one of these may succeed on another machine. Only trying shows whose fault it is.
+START_CAUSES: Final = MACHINE_CAUSES | {
+    Cause.IMAGE_UNAUTHORIZED,
+    Cause.REGISTRY_UNREACHABLE,
+    Cause.ENGINE_UNREACHABLE,
+    Cause.BUILD_FAILED,
+    Cause.INSTALL_FAILED,
+    Cause.DISK_LIMIT,
+    Cause.GPU_UNUSABLE,
+}
+# A job that so many machines could not start is at fault itself.
+START_MACHINES_MAX: Final = 5
 FIRST_PAUSE_S: Final = 0.5
 FIRST_START_TRIES: Final = 5
 # For work that has run before. It is a time, because each sweep of the node cuts the pauses short.

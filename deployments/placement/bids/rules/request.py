@@ -29,6 +29,7 @@ from deployments.spec.ensemble.secrets import list_allocation_secrets
 from deployments.spec.ensemble.unsupported_fields import UNSUPPORTED_VOLUME_TYPES, list_unsupported_volumes
 from deployments.spec.ensemble.workload.model import CONTAINER_OPTIONS, WORKLOAD_FEATURES
 from deployments.spec.ensemble.workload.virtual_machine import KVM, UEFI
+from deployments.spec.python.frameworks import Framework
 from deployments.storage.image.rules import FETCH
 from node.allowance.rules import UNNAMED, WITH_PATH, parse_allowance_name
 from node.capability.rules.money import InvalidSettingError, Money
@@ -110,7 +111,8 @@ class RequestedNode:
     `abilities`: what not every container engine can do (`node.machine.rules.engines`), each with its path.
     `features`: those of `FEATURES` that it uses.
     `volume_reason`: what other nodes answer, if its volumes have chosen `peer` and not the ensemble.
-    `restores`: it has `failure_recovery: restore`. `unfit`: why nodes cannot take its backups, by their peer ids.
+    `restores`: it has `failure_recovery: restore`. `unfit`: why nodes cannot run it, by their peer ids.
+    `frameworks`: those of each allocation whose versions are fixed. The site that asks compares them with the bids.
     `contracts`: the DIDs of the ensemble's contracts, by their names.
 
     The message lists `features` and `unmounted` among the allowances. No owner has allowed them, so a release
@@ -135,6 +137,7 @@ class RequestedNode:
     volume_reason: Reason | None = None
     restores: bool = False
     unfit: Mapping[str, Reason] = field(default_factory=dict)
+    frameworks: tuple[Sequence[Framework], ...] = ()
     contracts: Mapping[str, str] = field(default_factory=dict)
 
     def document(self) -> dict[str, Any]:
@@ -257,6 +260,11 @@ class RequestedEnsemble:
         """Return the request that only sites with this one of `FEATURES` bid for."""
         nodes = (replace(node, features=node.features | {feature}) for node in self.nodes)
         return replace(self, nodes=tuple(nodes))
+
+    def avoid_machines(self, reasons: Mapping[str, Reason]) -> RequestedEnsemble:
+        """Return the request without the machines that have these peer ids, and with the reason for each."""
+        nodes = (replace(node, unfit={**node.unfit, **reasons}) for node in self.nodes)
+        return replace(self, nodes=tuple(nodes), excluded=self.excluded.union(reasons))
 
     def for_standby(self, taken_peer_ids: Iterable[str]) -> RequestedEnsemble:
         """Return the request for a standby, which goes to any node but those with these peer ids."""

@@ -8,7 +8,7 @@ signature. The original has no refusals. The host key of a site signs for every 
 import base64
 import binascii
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from itertools import chain, repeat
 from typing import Any, Final, NamedTuple
@@ -16,8 +16,11 @@ from typing import Any, Final, NamedTuple
 from capabilities.key.rules.keys import PrivateKey, PublicKey
 from capabilities.rules import gojson
 from capabilities.rules.refusal import Refusal
+from deployments.rules.cuda import explain_unusable_gpus
+from deployments.spec.python.frameworks import Framework
 from node.actors.rules.handle import Handle, HandleError
 from node.capability.rules.location import Coordinates, parse_coordinates
+from node.machine.rules.gpus import Gpu, GpuTraits
 
 BID_PREFIX: Final = b"dms-bid-"
 TERMS_PREFIX: Final = b"dms-bid-terms-"
@@ -209,6 +212,20 @@ def sign_refusal(
         "Signature": "",
     }
     return {"Refusal": body | {"Signature": _sign_document(key, REFUSAL_PREFIX, {"Refusal": body})}}
+
+
+def refuse_unusable_gpus(response: BidResponse, jobs: Iterable[Sequence[Framework]]) -> BidResponse:
+    """Return a bid as a refusal if a job can use none of its cards. Its site does not have the job's files yet."""
+    offered = [
+        Gpu(
+            vendor=kind.name,
+            model=kind.name,
+            traits=GpuTraits(cuda=kind.cuda, compute_capability=kind.compute_capability),
+        )
+        for kind in response.terms.gpus
+    ]
+    reason = None if response.reasons else explain_unusable_gpus(jobs, offered)
+    return replace(response, reasons=(reason.document(),)) if reason else response
 
 
 def parse_bid_response(

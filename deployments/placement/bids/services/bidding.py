@@ -21,6 +21,7 @@ from deployments.placement.bids.rules.request import (
 )
 from deployments.placement.bids.services.preferences import OwnerPreferences
 from deployments.rules.confinement import explain_missing_allowances
+from deployments.rules.cuda import explain_unusable_gpus
 from deployments.rules.demand import Demand
 from deployments.rules.reasons import TRANSIENT, VOLUME_HERE, ReasonLine, build_reason_line
 from deployments.rules.runtime import compute_max_duration_s
@@ -114,6 +115,10 @@ def _check_requested_nodes(
         if requested.site and requested.site != get_site_identity().did:
             text = f"it may run only at {get_site_name(requested.site)}"
             reasons += (Reason("peer", text, "site", hint="choose another site, or none"),)
+        if requested_node.frameworks and (
+            unusable := explain_unusable_gpus(requested_node.frameworks, fitting.offered_gpus)
+        ):
+            reasons += (unusable,)
         reasons += preferences.list_refusal_reasons(requested_node)
         reasons += fitting.list_shortages(
             requested_node.parts,
@@ -143,7 +148,7 @@ def _check_constraints(
     node: Node, requested_node: RequestedNode, excluded: frozenset[str], owner: Identity
 ) -> tuple[Reason, ...]:
     reasons: list[Reason] = []
-    if node.peer_id in excluded:
+    if node.peer_id in excluded and node.peer_id not in requested_node.unfit:
         reasons.append(
             Reason(
                 "exclusion",

@@ -23,10 +23,11 @@ from deployments.placement.bids.rules.request import (
     explain_unknown_feature,
     parse_contract_dids,
 )
-from deployments.placement.bids.rules.signed import parse_bid_response
+from deployments.placement.bids.rules.signed import parse_bid_response, refuse_unusable_gpus
 from deployments.placement.bids.services.alternatives import compute_alternatives
 from deployments.placement.bids.services.bid_terms import Bidder, resolve_public_hosts
 from deployments.placement.bids.services.bidding import offers
+from deployments.placement.bids.services.job_packages import list_node_frameworks
 from deployments.placement.bids.services.locks import reserve_for_bid
 from deployments.placement.bids.services.predecessors import build_replacement_fields
 from deployments.placement.bids.services.shortlist import (
@@ -326,6 +327,9 @@ def record_site_bids(request: BidRequest, peer: Peer, document: Any) -> None:
         ):
             problems.append(reason)
             continue
+        if request.deployment and response.terms.gpus and response.ensemble_node in ensemble.nodes:
+            jobs = list_node_frameworks(request.deployment, ensemble, response.ensemble_node)
+            response = refuse_unusable_gpus(response, jobs)
         node = upsert_remote_node(peer, response.peer, response.handle, response.location)
         if not response.reasons and node.router_engine != response.terms.router:
             node.router_engine = response.terms.router

@@ -4,14 +4,15 @@ from types import SimpleNamespace
 
 import pytest
 
+from deployments.rules.cuda import ANY_MINOR, derive_cards
 from deployments.spec.ensemble.workload.model import Workload
 from dmsweb.launch.doctor.gpu import check_gpu_suspend, check_toolkit_version
 from node.machine.rules.engines import EngineTraits
-from node.machine.rules.gpus import NVIDIA_HOOK
+from node.machine.rules.gpus import NVIDIA_HOOK, Gpu
 from tests.support.nvidia import emulate_driver, make_gpu_facts
 from workers.executors.base import ExecutorError
 from workers.executors.docker.gpu import choose_gpu_options, must_avoid_toolkit
-from workers.executors.docker.rules.cuda import ANY_MINOR, COMPAT_FOLDER, check_cuda, find_torch_cuda_range
+from workers.executors.docker.rules.cuda import COMPAT_FOLDER, check_cuda
 
 
 def check_image(image, variables=(), **traits):
@@ -61,14 +62,15 @@ def test_newer_image_that_may_include_pytorch_runs_on_an_old_card_with_a_note():
         ("12.4", ["8.9"], ((11, 0), (12, ANY_MINOR))),
         ("13.1", ["12.0"], ((12, 8), (13, ANY_MINOR))),
         ("13.0", ["12.0", "6.1"], ((12, 8), (12, 6))),
-        ("13.0", ["8.6", ""], None),
-        ("", ["8.6"], None),
-        ("13.0", [], None),
+        ("13.0", ["8.6", ""], ((), ())),
+        ("", ["8.6"], ((), ())),
+        ("13.0", [], ((), ())),
     ],
 )
 def test_torch_builds_must_fit_the_driver_and_every_card(driver_cuda, capabilities, expected):
     gpus = [{"vendor": "NVIDIA", "cuda": driver_cuda, "compute_capability": value} for value in capabilities]
-    assert find_torch_cuda_range(gpus) == expected
+    cards = derive_cards([Gpu.parse(gpu) for gpu in gpus])
+    assert (cards.oldest_cuda, cards.newest_cuda) == expected
 
 
 def test_older_image_that_may_include_ptx_runs_with_a_note():

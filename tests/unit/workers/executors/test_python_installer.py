@@ -13,10 +13,10 @@ from hypothesis import strategies as st
 from tests.support.examples import count_examples
 from tests.support.folders import write_files
 from tests.support.require import ROOT
-from workers.executors.docker.python.installer.gpu_builds import describe_unused_gpu, list_torch_backends
+from workers.executors.docker.python.installer.gpu_builds import list_torch_backends, require_usable_gpu
 from workers.executors.docker.python.installer.job_environment import choose_progress_variables
 from workers.executors.docker.python.installer.project import Project
-from workers.executors.docker.python.installer.protocol import Order, Report, Step
+from workers.executors.docker.python.installer.protocol import InstallError, Order, Report, Step
 from workers.executors.docker.python.installer.resolution import Resolution, parse_requirements
 from workers.executors.docker.python.installer.shared_environment import SharedEnvironment
 from workers.executors.docker.python.installer.uv import Uv
@@ -54,6 +54,7 @@ GTX_1080, RTX_5070 = build_order("cuda", (10, 0), (12, 6)), build_order("cuda", 
         (RTX_3070, {"torch": "2.9.1+cpu"}, []),
         (build_order(), CUDA_13, ["cpu"]),
         (build_order("xpu"), CUDA_13, ["xpu"]),
+        (build_order("hip"), CUDA_13, ["rocm7.2", "rocm7.1"]),
         (RTX_3070, {"numpy": "2.0"}, []),
     ],
 )
@@ -64,26 +65,36 @@ def test_pytorch_gets_another_build_only_if_the_usual_one_does_not_fit(order, ve
 @pytest.mark.parametrize(
     ("order", "build", "cause"),
     [
-        (RTX_3070, "cuda: Optional[str] = None\nhip = None", "it is built for the CPU"),
-        (GTX_1080, "cuda: Optional[str] = '12.8'", "CUDA 12.8 is too new for the card or its driver"),
+        (
+            RTX_3070,
+            "cuda: Optional[str] = None\nhip = None",
+            "it is built for the CPU; take torch from .*cu132",
+        ),
+        (GTX_1080, "cuda: Optional[str] = '12.8'", "CUDA 12.8 does not fit the card or its driver"),
         (RTX_5070, "cuda = '12.1'", "CUDA 12.1 is too old for the card"),
         (RTX_3070, "cuda = None\nhip: Optional[str] = '6.4.1'", "another vendor"),
-        (build_order("hip"), "cuda = None\nhip = '6.4.1'", "^$"),
-        (build_order(), "cuda = None", "^$"),
     ],
 )
-def test_job_is_told_if_its_pytorch_cannot_use_the_card(order, build, cause, tmp_path):
+def test_start_is_refused_if_its_pytorch_cannot_use_the_card(order, build, cause, tmp_path, monkeypatch):
     write_files(tmp_path, {"torch/version.py": f"__version__ = '2.9'\n{build}\n"})
-    assert re.search(cause, describe_unused_gpu(order, {"torch": "2.9"}, tmp_path))
+    with pytest.raises(InstallError, match=cause):
+        require_usable_gpu(order, {"torch": "2.9"}, tmp_path)
+    assert require_usable_gpu(build_order(), {"torch": "2.9"}, tmp_path) == []
+    monkeypatch.setenv("DMS_GPU_CHECK", "off")
+    assert require_usable_gpu(order, {"torch": "2.9"}, tmp_path) == []
+
+
+def test_framework_without_gpu_libraries_is_refused_unless_another_can_use_the_card(tmp_path):
+    write_files(tmp_path, {"torch/version.py": "cuda = None\nhip = '6.4.1'"})
+    with pytest.raises(InstallError, match=re.escape("ask for jax[cuda12]")):
+        require_usable_gpu(RTX_3070, {"jax": "0.7"}, tmp_path)
+    (warning,) = require_usable_gpu(build_order("hip"), {"jax": "0.7", "torch": "2.9"}, tmp_path)
+    assert warning.startswith("jax 0.7 cannot use the GPU")
 
 
 def test_rich_is_made_to_draw_in_a_log_only_for_lightning():
     assert choose_progress_variables({"lightning", "rich"})["TTY_COMPATIBLE"] == "1"
     assert choose_progress_variables({"typer", "rich"}) == choose_progress_variables({"lightning"}) == {}
-
-
-def test_job_is_told_if_jax_lacks_its_gpu_libraries(tmp_path):
-    assert "ask for jax[cuda12]" in describe_unused_gpu(RTX_3070, {"jax": "0.7"}, tmp_path)
 
 
 COMMIT = "0123456789" * 4

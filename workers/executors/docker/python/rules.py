@@ -7,20 +7,19 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.rules.variables import drop_variables, parse_variables
+from deployments.rules.cuda import derive_cards
 from deployments.spec.python.passwords import INDEX_LOGIN_HINT
-from node.machine.rules.gpus import AMD, INTEL, NVIDIA, normalize_gpu_vendor
+from node.machine.rules.gpus import Gpu
 from node.machine.rules.quantities import format_byte_size
 from workers.executors.base import Cause, Execution, ExecutorError
 from workers.executors.docker.python.installer import protocol
 from workers.executors.docker.python.installer.protocol import Failure, Order, Report, Step
 from workers.executors.docker.rules.container import format_container_name, resolve_command_line
-from workers.executors.docker.rules.cuda import find_torch_cuda_range
 from workers.executors.docker.rules.documents import Config
 from workers.executors.order import ExecutionRequest, Mount
 from workers.storage.cache.rules import CACHE_PATH
 
 DEFAULT_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-GPU_PLATFORMS: Final = {NVIDIA: protocol.CUDA, AMD: protocol.HIP, INTEL: protocol.XPU}
 # -E and -s keep the job's PYTHONPATH away from the installer. The image has no bytecode for its standard library.
 INSTALLER: Final = (
     "python3",
@@ -68,8 +67,7 @@ def add_installer(request: ExecutionRequest, image: Config, runtime: Path) -> Ex
 def _build_order(request: ExecutionRequest, image: Config) -> Order:
     python = request.workload.python
     assert python is not None
-    vendor = normalize_gpu_vendor(str(request.gpus[0].get("vendor"))) if request.gpus else ""
-    oldest_cuda, newest_cuda = find_torch_cuda_range(request.gpus) or ((), ())
+    cards = derive_cards([Gpu.parse(document) for document in request.gpus])
     return Order(
         cache=str(CACHE_PATH),
         report_name=get_report_name(request),
@@ -79,9 +77,10 @@ def _build_order(request: ExecutionRequest, image: Config) -> Order:
         extras=list(python.extras),
         groups=list(python.groups),
         additions=list(python.additions),
-        gpu_platform=GPU_PLATFORMS.get(vendor, ""),
-        oldest_cuda=list(oldest_cuda),
-        newest_cuda=list(newest_cuda),
+        gpu_platform=cards.platform,
+        oldest_cuda=list(cards.oldest_cuda),
+        newest_cuda=list(cards.newest_cuda),
+        is_volta=cards.is_volta,
         pins=request.pins,
     )
 
@@ -113,6 +112,8 @@ def build_install_error(execution: Execution, output: str) -> ExecutorError:
     if execution.cause not in (Cause.EXIT_CODE, Cause.COMPLETED):
         return ExecutorError(execution.cause or Cause.INSTALL_FAILED, execution.detail)
     message = output.strip().removeprefix("error: ")
+    if execution.exit_code == Failure.GPU_UNUSABLE:
+        return ExecutorError(Cause.GPU_UNUSABLE, message.rpartition("\n")[2][:MESSAGE_TAIL])
     if len(message) > MESSAGE_HEAD + MESSAGE_TAIL:
         message = f"{message[:MESSAGE_HEAD]}\n...\n{message[-MESSAGE_TAIL:]}"
     if _LOGIN_FAILED.search(output):

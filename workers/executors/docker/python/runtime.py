@@ -5,7 +5,15 @@ from pathlib import Path
 from uv import find_uv_bin
 
 from capabilities.rules import text
-from deployments.spec.python import local_path, local_sources, pins, poetry, requirements, script_block
+from deployments.spec.python import (
+    frameworks,
+    local_path,
+    local_sources,
+    pins,
+    poetry,
+    requirements,
+    script_block,
+)
 from workers.executors.docker.python import installer
 from workers.executors.docker.python.installer.protocol import RUNTIME, UV
 
@@ -16,7 +24,7 @@ def list_runtime_files() -> dict[str, Path]:
     files = {f"{installer.__name__}.{path.stem}": path for path in sorted(package.glob("*.py"))}
     files |= {
         module.__name__: Path(str(module.__file__))
-        for module in (local_path, local_sources, pins, poetry, requirements, script_block, text)
+        for module in (frameworks, local_path, local_sources, pins, poetry, requirements, script_block, text)
     }
     return {f"{name.replace('.', '/')}.py": path for name, path in files.items()} | {
         "__main__.py": package / "program.py",

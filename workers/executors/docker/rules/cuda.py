@@ -2,14 +2,12 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import Final, NamedTuple
+from typing import Final
 
 from deployments.rules.cuda import (
     DISABLE_REQUIRE,
-    FIRST_CUDA_FOR_BLACKWELL,
     LAST_CAPABILITY_BEFORE_BLACKWELL,
     LAST_TORCH_CUDA_BEFORE_TURING,
-    TURING,
     VOLTA,
     find_declared_cuda,
     find_max_compute_capability,
@@ -17,23 +15,12 @@ from deployments.rules.cuda import (
     get_min_compute_capability,
     predates_blackwell,
 )
-from node.machine.rules.gpus import NVIDIA, Gpu, GpuDocument, normalize_gpu_vendor, parse_version
+from node.machine.rules.gpus import NVIDIA, Gpu, normalize_gpu_vendor, parse_version
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import ExecutionRequest
 
 # Images that are built on nvidia/cuda keep a newer copy of the driver's library there.
 COMPAT_FOLDER: Final = "/usr/local/cuda/compat"
-# The first CUDA with code for a generation, by its compute capability: Blackwell, Hopper, Ampere, and all before.
-_FIRST_CUDA: Final = {(10, 0): FIRST_CUDA_FOR_BLACKWELL, (9, 0): (11, 8), (8, 0): (11, 0), (0, 0): (10, 0)}
-# A driver runs all minor versions of its major version. This stands for the last one, which is not known yet.
-ANY_MINOR: Final = 99
-
-
-class CudaRange(NamedTuple):
-    """Versions of CUDA as (major, minor), including both ends. It is empty if `oldest` is after `newest`."""
-
-    oldest: tuple[int, int]
-    newest: tuple[int, int]
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,19 +30,6 @@ class CudaFit:
     environment: tuple[str, ...] = ()
     notes: tuple[str, ...] = ()
     hidden_folder: str = ""
-
-
-def find_torch_cuda_range(gpus: Sequence[GpuDocument]) -> CudaRange | None:
-    """Return the CUDA of PyTorch's builds that can use all GPUs of a request; None if their traits are unknown."""
-    traits = [Gpu.parse(document).traits for document in gpus]
-    if not traits or not all(card.cuda and card.compute_capability for card in traits):
-        return None
-    capabilities = [parse_version(card.compute_capability) for card in traits]
-    oldest = next(cuda for capability, cuda in _FIRST_CUDA.items() if max(capabilities) >= capability)
-    newest = (parse_version(traits[0].cuda)[0], ANY_MINOR)
-    if min(capabilities) < parse_version(TURING):
-        newest = min(newest, LAST_TORCH_CUDA_BEFORE_TURING)
-    return CudaRange(oldest, newest)
 
 
 def check_cuda(request: ExecutionRequest, image_environment: Sequence[str]) -> CudaFit:

@@ -10,7 +10,10 @@ from deployments.engine.advance import deployment_advance
 from deployments.engine.freed_resources import handle_freed_remote_capacity
 from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import AcceptedSite, Deployment
+from deployments.placement.bids.rules.signed import GpuKind
 from deployments.placement.price.services import set_price_limit
+from deployments.rules.pins import dump_pins
+from deployments.spec.python.pins import Pins
 from deployments.storage.volume.homes import build_deployment_bid_request
 from node.models import Peer
 from tests.support.deployments import factories
@@ -132,3 +135,22 @@ def test_tasks_follow_the_first_one_to_its_new_volume(here: LocalSite, there: Fa
     follower = array.task(1).deployment
     request = build_deployment_bid_request(follower, load_version_ensemble(follower.version_id))
     assert [node.peer for node in request.nodes] == [home.peer_id]
+
+
+def test_site_whose_driver_cannot_run_the_versions_of_earlier_tasks_gets_no_task(
+    here: LocalSite, there: FakeProvider
+) -> None:
+    execution = {"type": "docker", "image": "python:3.12", "cmd": ["true"], "python": {"with": ["torch"]}}
+    task = factories.make_allocation(executor="docker", execution=execution)
+    task["resources"]["gpus"] = 1
+    card = GpuKind("NVIDIA GeForce RTX 3070", 8 << 30, 1, 1, cuda="12.4", compute_capability="8.6")
+    there.terms = {"gpus": (card,)}
+    array = Batch.of(here.node, here.root, "0-1", Ensemble=ONE | {"allocations": {"one": task}})
+    first, second = array.task(0).deployment, array.task(1).deployment
+    collect_bids(first)
+    assert first.instances.update(pins=dump_pins(Pins("0", "3.12.0", {"torch": "2.16.0"}))) == 1
+
+    collect_bids(second)
+
+    assert not second.instances.exists()
+    assert "gpu_build" in {reason["check"] for reason in again(second).reasons}

@@ -24,7 +24,7 @@ from deployments.spec.python.local_path import LOCAL_PATH_VARIABLE, link_local_p
 from deployments.spec.python.pins import Pins
 from workers.executors.docker.python.installer import job_environment
 from workers.executors.docker.python.installer.cache_files import compute_cache_key, load_record, save_record
-from workers.executors.docker.python.installer.gpu_builds import describe_unused_gpu
+from workers.executors.docker.python.installer.gpu_builds import require_usable_gpu
 from workers.executors.docker.python.installer.library_folders import connect_library_folders
 from workers.executors.docker.python.installer.local_packages import LocalPackages
 from workers.executors.docker.python.installer.project import Project
@@ -92,6 +92,7 @@ def prepare_environment(order: Order, command: Sequence[str]) -> None:
 
         shared = SharedEnvironment(cache, project, uv_project, resolution)
         versions = shared.ensure_installed(uv, reporter)
+        gpu_warnings = require_usable_gpu(order, versions, get_site_packages(shared.folder))
 
         reporter.begin_step(Step.BUILDING)
         job_environment.create_job_environment(uv, shared.folder, project.folder)
@@ -107,16 +108,17 @@ def prepare_environment(order: Order, command: Sequence[str]) -> None:
     commits = {name: commit for name, commit in resolution.map_commits().items() if name in versions}
     pins = Pins(project.digest, "{}.{}.{}".format(*sys.version_info), versions, commits)
     save_record(get_resolution_path(order, project, pins), astuple(resolution))
-    if gpu_warning := describe_unused_gpu(order, versions, get_site_packages(shared.folder)):
-        print_warning(gpu_warning)
-    reporter.finish(pins, [gpu_warning] if gpu_warning else [])
+    for warning in gpu_warnings:
+        print_warning(warning)
+    reporter.finish(pins, gpu_warnings)
 
 
 def get_resolution_path(order: Order, project: Project, pins: Pins) -> Path:
     """Return the file with the resolution that has given these pins, for the same settings and kind of card."""
-    cards = (order.gpu_platform, order.oldest_cuda, order.newest_cuda)
     return Path(
-        order.cache, RESOLUTIONS, compute_cache_key(asdict(pins), order.project, cards, project.settings)
+        order.cache,
+        RESOLUTIONS,
+        compute_cache_key(asdict(pins), order.project, order.cards, project.settings),
     )
 
 

@@ -11,6 +11,7 @@ from enum import Enum, IntEnum
 from pathlib import Path
 from typing import Final
 
+from deployments.spec.python.frameworks import Cards
 from deployments.spec.python.pins import Pins
 
 ORDER_VARIABLE: Final = "DMS_INSTALL_ORDER"
@@ -21,8 +22,6 @@ JOB_FOLDER: Final = Path("/var/tmp/dms")
 JOB_ENVIRONMENT: Final = JOB_FOLDER / "venv"
 REPORTS: Final = "reports"
 BYTECODE: Final = "bytecode"
-# The platforms of NVIDIA, AMD and Intel, as PyTorch calls them.
-CUDA, HIP, XPU = "cuda", "hip", "xpu"
 
 
 @dataclass(frozen=True)
@@ -43,7 +42,13 @@ class Order:
     gpu_platform: str = ""
     oldest_cuda: list[int] = field(default_factory=list)
     newest_cuda: list[int] = field(default_factory=list)
+    is_volta: bool = False
     pins: Pins | None = None
+
+    @property
+    def cards(self) -> Cards:
+        """The job's GPUs."""
+        return Cards(self.gpu_platform, self.oldest_cuda, self.newest_cuda, self.is_volta)
 
 
 class Step(str, Enum):
@@ -73,6 +78,7 @@ class Failure(IntEnum):
     REFUSED = 65  # the project is at fault
     INDEX_UNREACHABLE = 69
     DISK_FULL = 74
+    GPU_UNUSABLE = 78
     KILLED = 137
 
 

@@ -15,6 +15,7 @@ from deployments.spec.python.pins import BUILD_LIBRARY, Pins
 from workers.executors.docker.python.installer.gpu_builds import (
     TORCH_BACKEND,
     list_torch_backends,
+    must_use_gpu,
 )
 from workers.executors.docker.python.installer.project import Project
 from workers.executors.docker.python.installer.protocol import JOB_FOLDER, Failure, InstallError, Order
@@ -213,10 +214,11 @@ class Resolver:
             try:
                 return self._compile(arguments, variables), variables
             except InstallError as error:
-                # The first build still works on the CPU, and a job with a GPU is told if it does not fit.
-                # But one that has had such a build before waits for it.
+                # The first build still works on the CPU. A job that has had another one before waits for it.
                 had_own_build = self._order.gpu_platform and "+" in self._versions.get("torch", "")
-                if error.failure is Failure.INDEX_UNREACHABLE and not had_own_build:
+                if error.failure is Failure.INDEX_UNREACHABLE and not (
+                    had_own_build or must_use_gpu(self._order)
+                ):
                     break
                 if error.failure is not Failure.REFUSED:
                     raise
