@@ -12,6 +12,7 @@ from django.core.cache.backends.locmem import LocMemCache
 from django.core.cache.backends.redis import RedisCache
 
 from capabilities.config.numbers import NUMBERS
+from node.broker_pinning import build_pin_options
 
 logger = logging.getLogger(__name__)
 IN_MEMORY_MAX = 10_000
@@ -41,7 +42,7 @@ class ProcessPool(redis.ConnectionPool):
     def from_url(cls, url: str, **options: Any) -> Any:
         """Return the pool for an address."""
         if url not in cls._pools:
-            cls._pools[url] = redis.ConnectionPool.from_url(url, **options)
+            cls._pools[url] = redis.ConnectionPool.from_url(url, **options, **build_pin_options(url))
         return cls._pools[url]
 
 
@@ -129,6 +130,6 @@ class SiteCache(RedisCache):
     def clear(self) -> None:
         """Delete the keys of the cache. Django's own method would empty the broker's queues, too."""
         self._copy.clear()
-        with redis.Redis.from_url(self._address) as client:
+        with redis.Redis.from_url(self._address, **build_pin_options(self._address)) as client:
             for key in client.scan_iter(f"{self.key_prefix}:*"):
                 client.delete(key)

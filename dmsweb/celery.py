@@ -14,6 +14,7 @@ from celery.loaders.app import AppLoader
 from celery.signals import beat_init, celeryd_init
 from click import Option
 from django.conf import settings
+from kombu.transport import TRANSPORT_ALIASES
 
 from capabilities.config.numbers import NUMBERS
 from dmsweb.home import Home
@@ -26,6 +27,7 @@ lazy from dmsweb.setup.worker import prepare_worker
 os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
 # Celery would run Django's checks and ignore what they find. They load every page and form, and a worker serves none.
 os.environ.setdefault("CELERY_SKIP_CHECKS", "1")
+TRANSPORT_ALIASES["rediss"] = "dmsweb.celery_transport:Transport"
 
 
 class Loader(AppLoader):

@@ -42,6 +42,7 @@ from node.models import (
     PoolMember,
     Reservation,
     SeenNonce,
+    ServiceCertificate,
     ShownToken,
     SiteSettings,
     UsageSample,
@@ -439,6 +440,13 @@ class HostAdmin(ReadOnlyAdmin):
 
     list_display = ["node", "url", "address"]
     list_select_related = ["node"]
+
+
+@admin.register(ServiceCertificate)
+class ServiceCertificateAdmin(ReadOnlyAdmin):
+    """The certificates that the site's nodes pin."""
+
+    list_display = ["service"]
 
 
 @admin.register(Leadership)

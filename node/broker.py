@@ -3,6 +3,8 @@
 from django.conf import settings
 from redis import Redis
 
+from node.broker_pinning import build_pin_options
+
 CONNECT_S = 2.0
 # Each open stream holds a connection, and the library refuses the 101st. The site limits its streams by itself.
 CONNECTIONS_MAX = 10_000
@@ -16,4 +18,5 @@ def create_redis_client(timeout_s: float) -> Redis:
         socket_timeout=timeout_s,
         socket_connect_timeout=connect_s,
         max_connections=CONNECTIONS_MAX,
+        **build_pin_options(settings.REDIS_URL),
     )

@@ -34,6 +34,7 @@ from node.site.models import SiteSettings as SiteSettings
 from node.storage.models import SiteStorage as SiteStorage
 from node.storage.models import StoredFile as StoredFile
 from node.volume.models import Volume as Volume
+from node.workers.models import ServiceCertificate as ServiceCertificate
 
 # Large columns to defer when a list shows only the node's name.
 DOCUMENTS = ("hardware", "executors", "location", "price", "preferences", "public_key")

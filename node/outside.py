@@ -115,8 +115,10 @@ class ExternalInterfaces:
     site_urls: Callable[[], list[str]] = list
     # Returns the sender of the site's mail; empty if the site sends none.
     mail_sender: Callable[[], str] = str
-    # Returns what a worker node needs: database_url, redis_url, faults [(sentence, hint)], warnings.
+    # Returns what a worker node needs: database_url, redis_url, certificates, faults [(sentence, hint)], warnings.
     shared: Callable[[], dict[str, Any]] | None = None
+    # Lets other machines reach the site's own Redis. Raises Refusal.
+    shared_open: Callable[[], None] = lambda: None
     # Makes this machine the first of several hosts, unless it is one. Raises Refusal.
     hosts_begin: Callable[[], None] = lambda: None
     # Returns the site's key, secret files and variables, for a new host.

@@ -48,6 +48,7 @@ RULES: list[RetentionRule] = [
     ),
     KeepForeverRule(model="node.NetworkHost", why="one for the site"),
     KeepForeverRule(model="node.Leadership", why="one for a site with several hosts"),
+    KeepForeverRule(model="node.ServiceCertificate", why="one for Redis, and one for PostgreSQL"),
     KeepForeverRule(model="node.Host", why="one for each host, until it leaves the site"),
     KeepForeverRule(
         model="node.PeriodicTask", why="one for each entry of the schedule; beat deletes the others"

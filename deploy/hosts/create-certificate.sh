@@ -1,5 +1,6 @@
 #!/bin/sh
 # Creates the key and the certificate that etcd and Patroni share on all three hosts. They trust no other certificate.
+# A second pair is for PostgreSQL. Its certificate is public, and the site's machines pin it.
 # Usage: sh create-certificate.sh FOLDER ADDRESS ADDRESS ADDRESS
 set -eu
 if [ $# -ne 4 ]; then
@@ -16,3 +17,8 @@ umask 077
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 36500 -subj /CN=dms-hosts \
     -addext "subjectAltName=IP:127.0.0.1,IP:$2,IP:$3,IP:$4" -addext extendedKeyUsage=serverAuth,clientAuth \
     -keyout "$1/dms.key" -out "$1/dms.crt"
+# An existing pair stays, because the nodes would refuse a new one.
+[ -e "$1/postgresql.key" ] ||
+    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 36500 -subj /CN=dms-postgresql \
+        -keyout "$1/postgresql.key" -out "$1/postgresql.crt"
+chmod 644 "$1/postgresql.crt"

@@ -55,10 +55,13 @@ postgresql:
     replication: {username: replicator, password: "${CLUSTER_PASSWORD}"}
   parameters:
     unix_socket_directories: ""
+    ssl: "on"
+    ssl_cert_file: /etc/etcd/postgresql.crt
+    ssl_key_file: /etc/etcd/postgresql.key
   pg_hba:
     - host all,replication all 127.0.0.1/32 scram-sha-256
     - host all,replication all ${ONE}/32 scram-sha-256
     - host all,replication all ${TWO}/32 scram-sha-256
     - host all,replication all ${THREE}/32 scram-sha-256
     # Worker nodes use the site's database, too.
-    - host dms dms all scram-sha-256
+    - hostssl dms dms all scram-sha-256

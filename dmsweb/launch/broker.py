@@ -1,7 +1,7 @@
 """The embedded Redis: its program and its command line.
 
-It listens on a private unix socket and writes nothing to disk. For worker nodes, DMS_BROKER_LISTEN=ADDRESS:PORT makes
-it listen there instead, with a generated password that the home keeps.
+It listens on a private unix socket and writes nothing to disk. With DMS_BROKER_LISTEN=ADDRESS:PORT it has a generated
+password, and once a worker node is invited, `broker_tls` accepts other machines at that address.
 """
 
 import importlib.util
@@ -44,7 +44,7 @@ def _find_system_program() -> str | None:
 
 
 def read_broker_listen_address() -> tuple[str, int] | None:
-    """Return the configured address of the embedded Redis, or None for its private socket. Raises ValueError."""
+    """Return the address at which other machines may reach the embedded Redis, if any. Raises ValueError."""
     text = os.environ.get(LISTEN, "")
     if not text:
         return None
@@ -54,34 +54,35 @@ def read_broker_listen_address() -> tuple[str, int] | None:
     return host.strip("[]"), int(port)
 
 
+def get_broker_key_path(home: Home) -> Path:
+    """Return the path of the embedded Redis' TLS key. Other machines can connect only while that file exists."""
+    return home.path("run", "redis-tls.pem")
+
+
 def build_embedded_broker_url(home: Home) -> str:
-    """Return the address of the embedded Redis for the site's own processes."""
-    address = read_broker_listen_address()
-    if address is None:
-        return f"unix://{home.get_socket_path('redis.sock')}"
-    host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(address[0], address[0])
-    url_host = f"[{host}]" if ":" in host else host
-    return f"redis://:{home.get_or_create_secret(PASSWORD)}@{url_host}:{address[1]}/0"
+    """Return the address of the embedded Redis for the processes of this machine."""
+    login = f":{home.get_or_create_secret(PASSWORD)}@" if read_broker_listen_address() else ""
+    return f"unix://{login}{home.get_socket_path('redis.sock')}"
+
+
+def build_shared_broker_url(home: Home, server: str) -> str:
+    """Return the address of the site's embedded Redis for other machines, which reach it at HOST:PORT."""
+    return f"rediss://:{home.get_or_create_secret(PASSWORD)}@{server}/0"
 
 
 def build_broker_command(program: str, home: Home, max_memory_bytes: int) -> list[str]:
-    """Return the command line.
-
-    Redis stores nothing, because the database has all data, and it needs a password over TCP.
-    """
-    address = read_broker_listen_address()
+    """Return the command line. Redis stores nothing, because the database has all data."""
     file: list[str] = []
-    if address is None:
-        where = {"port": "0", "unixsocket": str(home.get_socket_path("redis.sock")), "unixsocketperm": "700"}
-    else:
-        where = {"port": str(address[1]), "bind": address[0]}
+    if read_broker_listen_address():
         # The password is in a file because every user of the machine can read the command line.
         path = home.path("run", "redis.conf")
         path.unlink(missing_ok=True)
         write_private(path, f"requirepass {home.get_or_create_secret(PASSWORD)}\n")
         file = [str(path)]
     options = {
-        **where,
+        "port": "0",
+        "unixsocket": str(home.get_socket_path("redis.sock")),
+        "unixsocketperm": "700",
         "dir": str(home.path("run")),
         "save": "",
         "appendonly": "no",
@@ -95,24 +96,11 @@ def build_broker_command(program: str, home: Home, max_memory_bytes: int) -> lis
 
 def is_broker_responding(home: Home) -> bool:
     """Say whether the embedded Redis answers PING; a request for the password counts."""
-    address = read_broker_listen_address()
     try:
-        with _connect(home, address) as link:
+        with socket.socket(socket.AF_UNIX) as link:
+            link.settimeout(1)
+            link.connect(str(home.get_socket_path("redis.sock")))
             link.sendall(b"PING\r\n")
             return link.recv(16).startswith((b"+PONG", b"-NOAUTH"))
     except OSError:
         return False
-
-
-def _connect(home: Home, address: tuple[str, int] | None) -> socket.socket:
-    if address is not None:
-        host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(address[0], address[0])
-        return socket.create_connection((host, address[1]), timeout=1)
-    link = socket.socket(socket.AF_UNIX)
-    try:
-        link.settimeout(1)
-        link.connect(str(home.get_socket_path("redis.sock")))
-    except OSError:
-        link.close()
-        raise
-    return link

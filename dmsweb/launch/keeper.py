@@ -75,18 +75,21 @@ def _run_broker_while_needed(home: Home) -> None:
     """Run Redis, again if it ends, until the site has no process."""
     recipe = recipes.build_broker_recipe(home, {})
     assert recipe is not None
-    redis = SupervisedProcess(recipe)
-    redis.start(time.monotonic(), {})
+    children = [SupervisedProcess(recipe)]
     while members.list_live_processes(home):
+        if len(children) == 1 and (tls_recipe := recipes.build_broker_tls_recipe(home)):
+            children.append(SupervisedProcess(tls_recipe))
+        for child in children:
+            child.poll(time.monotonic())
+            if child.state == "waiting" or child.is_restart_due(time.monotonic()):
+                child.start(time.monotonic(), {})
         time.sleep(POLL_S)
-        redis.poll(time.monotonic())
-        if redis.is_restart_due(time.monotonic()):
-            redis.start(time.monotonic(), {})
-    redis.terminate()
     until = time.monotonic() + NUMBERS.stop_grace_s
-    while not redis.reap_if_exited() and time.monotonic() < until:
-        time.sleep(0.02)
-    redis.kill()
+    for child in children:
+        child.terminate()
+        while not child.reap_if_exited() and time.monotonic() < until:
+            time.sleep(0.02)
+        child.kill()
 
 
 def main(member: Path) -> None:

@@ -1,6 +1,6 @@
 """A child process in which this worker node leaves its site.
 
-It prints one JSON object: `{"node": name}` or `{"fault", "hint", "code"}`.
+It prints one JSON object: `{"node": name, "site": DID}` or `{"fault", "hint", "code"}`.
 """
 
 import json
@@ -18,7 +18,8 @@ def main() -> int:
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
     django.setup()
     try:
-        document = {"node": leave_site()}
+        name, site_did = leave_site()
+        document = {"node": name, "site": site_did}
     except Refusal as refusal:
         document = {"fault": refusal.detail, "hint": refusal.hint, "code": refusal.code}
     sys.stdout.write(json.dumps(document) + "\n")

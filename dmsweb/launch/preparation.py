@@ -13,7 +13,7 @@ from typing import NotRequired, TypedDict
 from dmsweb.home import Home
 from dmsweb.launch.processes.forking import ForkServerClient
 from dmsweb.launch.processes.logs import read_last_log_line
-from dmsweb.launch.report import StartupError
+from dmsweb.launch.report import RoleEndedError, StartupError
 
 
 class PreparationResult(TypedDict):
@@ -69,7 +69,7 @@ class PreparationProcess:
     def poll(self) -> bool:
         """Read new lines of the child; return True once there is a result.
 
-        Raises StartupError if the preparation failed.
+        Raises StartupError if the preparation failed, and RoleEndedError if it has changed the settings.
         """
         if self.result is not None:
             return True
@@ -110,6 +110,8 @@ class PreparationProcess:
             if "fault" in document:
                 self.stop()
                 raise StartupError(document["fault"], document.get("hint", ""))
+            if "again" in document:
+                raise RoleEndedError
             if "progress" in document:
                 self._progress(document["progress"])
             if "done" in document:

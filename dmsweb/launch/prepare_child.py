@@ -4,7 +4,7 @@ The first fork prepares the site: migrations, keys and administrator. For a work
 the node's key and row. It ends then, and with it what migrations leave in memory.
 
 The result goes to the supervisor through a pipe (DMS_RESULT_FD), one JSON object a line: progress, then done (with the
-unlocked keys) or fault.
+unlocked keys), fault, or again (it has changed settings that this process has loaded already).
 """
 
 import gc
@@ -21,6 +21,7 @@ lazy from django.db import connection
 from capabilities.rules.refusal import Refusal
 from dmsweb.launch.preparation import PreparationResult
 from dmsweb.launch.processes.forking import serve_fork_requests
+from dmsweb.launch.report import RoleEndedError
 lazy from capabilities.key import custody
 lazy from dmsweb.accounts.password.hasher import hash_in_this_process
 lazy from dmsweb.setup import hosts
@@ -67,6 +68,8 @@ def _prepare_and_report(report: IO[str]) -> int:
         # a busy machine it would never be done.
         with hash_in_this_process():
             _send_report(report, done=prepare(lambda text: _send_report(report, progress=text)))
+    except RoleEndedError:
+        _send_report(report, again=True)
     except (Refusal, OSError, ValueError) as error:
         _send_report(report, fault=str(error), hint=getattr(error, "hint", ""))
         return 1

@@ -19,6 +19,10 @@ class StartupError(Exception):
         self.hint = hint
 
 
+class RoleEndedError(Exception):
+    """This machine may no longer run the processes of its role, or not with these settings. It begins again."""
+
+
 class StartupReporter:
     """The writing end of the reports. It does nothing without a descriptor, or after the reader has closed the pipe."""
 

@@ -11,8 +11,8 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from dmsweb.env import env_text, is_tls_self_signed
 from dmsweb.home import Home
-from dmsweb.launch import p2p_packages, site_addresses
-from dmsweb.launch.broker import build_embedded_broker_url
+from dmsweb.launch import p2p_packages, pins, site_addresses
+from dmsweb.launch.broker import build_shared_broker_url
 from dmsweb.launch.hosts import membership
 from dmsweb.launch.hosts.election import FollowerStatus, LeaderStatus
 from dmsweb.launch.listen import build_local_site_url
@@ -72,6 +72,7 @@ class SiteRole(SupervisorRole):
     listens = True
     # The worker that hosts libp2p, until the site needs it and has its packages.
     _network_later: ProcessRecipe | None = None
+    _has_broker_tls: bool = False
     _p2p_installer: p2p_packages.BackgroundInstaller = field(default_factory=p2p_packages.BackgroundInstaller)
 
     def build_environment(self) -> dict[str, str]:
@@ -96,7 +97,7 @@ class SiteRole(SupervisorRole):
             self.home.p2p_on_demand_file.touch()
             if hosting.is_p2p_configured() or prepared["has_libp2p_only_peer"]:
                 self.home.p2p_needed_file.touch()
-        network = self.take_deferred_recipe()
+        network = self._take_network_recipe()
         option = f"--exclude-queues={recipes.NETWORK}" if network else "--without-libp2p"
         # A thread saves the memory of a process. But beside busy threads it could not serve many machines in time.
         beat = "--beat-thread" if prepared.get("uses_sqlite") else "--beat"
@@ -107,6 +108,12 @@ class SiteRole(SupervisorRole):
         return [*webs, *workers, *([network] if network else [])]
 
     def take_deferred_recipe(self) -> ProcessRecipe | None:
+        if not self._has_broker_tls and (recipe := recipes.build_broker_tls_recipe(self.home)):
+            self._has_broker_tls = True
+            return recipe
+        return self._take_network_recipe()
+
+    def _take_network_recipe(self) -> ProcessRecipe | None:
         if self._network_later is None or not self.home.p2p_needed_file.exists():
             return None
         if reason := self._p2p_installer.poll():
@@ -142,12 +149,20 @@ class WorkerRole(SupervisorRole):
             "DMS_JOIN_AS": self.name,
             "DMS_REFUSED_FILE": str(self._refusal_file),
         }
-        if isinstance(self.standing, FollowerStatus) and self.standing.broker:
-            redis_url = (
-                environment.get("REDIS_URL") or env_text("REDIS_URL") or build_embedded_broker_url(self.home)
-            )
-            moved = site_addresses.replace_broker_address(redis_url, self.standing.broker)
-            environment |= {"REDIS_URL": moved, "REDIS_URL_FILE": ""}
+        database_url, redis_url = (
+            environment.get(name) or env_text(name) for name in ("DATABASE_URL", "REDIS_URL")
+        )
+        if isinstance(self.standing, FollowerStatus) and (server := self.standing.broker):
+            if redis_url:
+                redis_url = site_addresses.replace_broker_address(redis_url, server)
+            else:
+                redis_url = build_shared_broker_url(self.home, server)
+        for name, url in (
+            ("DATABASE_URL", pins.pin_database_url(self.home, database_url)),
+            ("REDIS_URL", pins.pin_broker_url(self.home, redis_url)),
+        ):
+            if url != env_text(name):
+                environment |= {name: url, f"{name}_FILE": ""}
         return environment
 
     def build_recipes(

@@ -13,6 +13,7 @@ from capabilities.rules import hosts
 from dmsweb.database.address import SCHEMES, DatabaseAddress
 from dmsweb.env import env_text
 from dmsweb.home import Home, write_private
+from dmsweb.launch import pins
 from dmsweb.launch.hosts import membership
 
 DATABASE_HINT = "DATABASE_URL=postgresql://USER:PASSWORD@HOST:5432/NAME"
@@ -145,6 +146,7 @@ def has_several_database_hosts(home: Home) -> bool:
 
 
 def delete_addresses(home: Home) -> None:
-    """Delete the stored addresses after this node has left the site."""
+    """Delete the stored addresses and certificates after this node has left the site."""
+    pins.replace_pins(home, {})
     membership.get_membership_path(home).unlink(missing_ok=True)
     _get_path(home).unlink(missing_ok=True)

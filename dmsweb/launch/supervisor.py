@@ -5,7 +5,7 @@
 3. Start the web processes and the workers. Each gets the keys through a pipe, not by environment, argument or disk.
 4. The site is ready when /readyz answers 200 and each of them has written its file.
 5. Start the network worker as soon as the site knows another one, or at once if a setting asks for it or other machines
-   can reach the site.
+   can reach the site. Let other machines reach Redis as soon as a worker node is invited.
 6. Until SIGTERM, SIGINT or SIGHUP, restart processes that end, and maintain the process table and the logs.
 7. At the end, send SIGTERM to all processes but Redis, SIGKILL after a grace period, and stop Redis last.
 
@@ -44,7 +44,7 @@ from dmsweb.launch.processes.child import SupervisedProcess, set_parent_death_si
 from dmsweb.launch.processes.forking import ForkServerClient
 from dmsweb.launch.processes.logs import read_last_log_line, rotate_log
 from dmsweb.launch.processes.readiness import ActivitySampler, ReadinessProbe
-from dmsweb.launch.report import StartupError, StartupReporter
+from dmsweb.launch.report import RoleEndedError, StartupError, StartupReporter
 from dmsweb.launch.roles import SiteRole, SupervisorRole, WorkerRole
 
 TICK_STARTING_S = 0.05
@@ -64,10 +64,6 @@ class SupervisorOptions:
     port: int = 0
     joins: bool = False
     name: str = ""
-
-
-class RoleEndedError(Exception):
-    """This machine may no longer run the processes of its role."""
 
 
 class Supervisor:

@@ -12,9 +12,9 @@ class PagesConfig(AppConfig):
     def ready(self) -> None:
         """Load the Celery application, so that every thread publishes through it. Register the rest of `dmsweb`."""
         import dmsweb.celery  # noqa: F401
-        from dmsweb.setup.shared import describe_shared_addresses
+        from dmsweb.setup.shared import describe_shared_addresses, open_services_for_invitation
         from node.actors.registry import load_behaviors
         from node.outside import OUTSIDE
 
         load_behaviors("dmsweb.site")
-        OUTSIDE.shared = describe_shared_addresses
+        OUTSIDE.shared, OUTSIDE.shared_open = describe_shared_addresses, open_services_for_invitation

@@ -1,9 +1,10 @@
-"""The certificate that a site creates for itself (DMS_TLS=self)."""
+"""The certificates that a site creates for itself (DMS_TLS=self), and for a PostgreSQL that has none."""
 
 import datetime
 import ipaddress
 import socket
 from collections.abc import Iterable, Iterator
+from pathlib import Path
 
 import psutil
 from cryptography import x509
@@ -22,7 +23,11 @@ def ensure_certificate(home: Home, hosts: Iterable[str] = ()) -> None:
 
     A new one names this machine and `hosts`. An existing one stays, because peers and clients have pinned it.
     """
-    folder = home.path("tls")
+    ensure_certificate_in(home.path("tls"), hosts)
+
+
+def ensure_certificate_in(folder: Path, hosts: Iterable[str]) -> None:
+    """Create key.pem and a self-signed certificate.pem in `folder` unless both exist."""
     if (folder / "key.pem").exists() and (folder / "certificate.pem").exists():
         return
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)

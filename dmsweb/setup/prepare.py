@@ -21,6 +21,7 @@ lazy from dmsweb.launch.hosts import membership
 lazy from dmsweb.setup import hosts
 lazy from dmsweb.setup.certificate import ensure_certificate
 lazy from dmsweb.setup.registration import record_home_identity
+lazy from dmsweb.setup.shared import update_shared_services
 lazy from dmsweb.setup.steps import (
     ensure_admin,
     ensure_local_token,
@@ -76,6 +77,7 @@ def prepare(progress: Callable[[str], None], *, admin: bool = True, verbosity: i
         if get_own_leader_term() or not (
             is_run_by_other_supervisor() or membership.read(home) or hosts.has_several_hosts()
         ):
+            update_shared_services()
             Node.objects.filter(pk=node.pk).update(release=compute_release_id())
         password = ensure_admin(ADMIN, secrets.token_urlsafe(PASSWORD_BYTES)) if admin else None
         reconcile_roles()

@@ -20,6 +20,7 @@ from dmsweb.accounts.roles import assign_role
 from dmsweb.accounts.services import create_user
 from dmsweb.home import write_private
 from dmsweb.launch.processes.members import is_site_running
+from node.broker_pinning import build_pin_options
 from node.models import Node
 
 BROKER_S = 3.0
@@ -33,7 +34,9 @@ def validate_broker_url(url: str, progress: Callable[[str], None]) -> None:
     A Redis that does not answer may do so later: the processes try again, and the sweep works without it.
     """
     try:
-        with redis.Redis.from_url(url, socket_connect_timeout=BROKER_S, socket_timeout=BROKER_S) as client:
+        with redis.Redis.from_url(
+            url, socket_connect_timeout=BROKER_S, socket_timeout=BROKER_S, **build_pin_options(url)
+        ) as client:
             client.ping()
     except redis.AuthenticationError as error:
         raise Refusal(

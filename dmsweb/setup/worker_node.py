@@ -21,16 +21,18 @@ from capabilities.rules.version import is_same_version
 from dmsweb.database.record import record_postgresql_database
 from dmsweb.database.schema import build_database_down_refusal, compute_release_id, count_applied_migrations
 from dmsweb.env import env_text
+from dmsweb.launch import pins
 from dmsweb.launch.hosts import membership
 from dmsweb.launch.preparation import PreparationResult
+from dmsweb.launch.report import RoleEndedError
 from dmsweb.launch.site_addresses import SharedAddresses
 from dmsweb.setup import hosts
 from dmsweb.setup.steps import create_node_row, ensure_local_token, ensure_node_key, validate_broker_url
 from node.actors.registry import Call
-from node.hosts.services import remove_host, require_not_leader
+from node.hosts.services import remove_host, require_not_leader, require_other_key_holder
 from node.machine.services import onboarding
 from node.machine.services.hardware import record_node_event
-from node.models import Node
+from node.models import Node, ServiceCertificate
 from node.selectors import host_node
 from node.statements.presence import MachineLeftSite
 from node.workers import services as presence
@@ -40,7 +42,10 @@ NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 
 
 def join_site(name: str, progress: Callable[[str], None]) -> PreparationResult:
-    """Return the keys and ids that the supervisor needs. Raises Refusal if this machine cannot join."""
+    """Return the keys and ids that the supervisor needs.
+
+    Raises Refusal if this machine cannot join, and RoleEndedError if it must connect again with new certificates.
+    """
     if name and not NAME.fullmatch(name):
         raise Refusal(
             "bad_name",
@@ -49,9 +54,14 @@ def join_site(name: str, progress: Callable[[str], None]) -> PreparationResult:
         )
     _require_shareable_addresses()
     progress("connecting to the site's database")
-    validate_broker_url(settings.REDIS_URL, progress)
     host = _load_host_node()
     _require_same_release(host)
+    # This node may have joined before the site had the certificates. A pin that it has is never replaced from here.
+    if pins.add_missing_pins(
+        settings.DMS_HOME, dict(ServiceCertificate.objects.values_list("service", "pem"))
+    ):
+        raise RoleEndedError
+    validate_broker_url(settings.REDIS_URL, progress)
     ensure_node_key(progress)
     key = custody.load_own_key()
     did = encode_did_key(key.public)
@@ -88,11 +98,12 @@ def find_own_node() -> Node:
         raise Refusal("not_found", "the site has no node with this machine's key", status=404) from None
 
 
-def leave_site() -> str:
-    """Offboard this node and mark it as left; return its name. Raises Refusal while work runs here."""
+def leave_site() -> tuple[str, str]:
+    """Offboard this node and mark it as left; return its name and the site's DID. Raises Refusal."""
     node = find_own_node()
     require_not_leader(node)
     now = timezone.now()
+    require_other_key_holder(node, now)
     call = Call(invoker=node.identity, node=node, now=now, source="cli")
     if onboarding.is_onboarded(node):
         onboarding.offboard_machine(call)
@@ -102,7 +113,7 @@ def leave_site() -> str:
     remove_host(node)
     presence.mark_node_offline(node, now)
     record_node_event(node, "presence", MachineLeftSite())
-    return node.name
+    return node.name, host_node().identity.did
 
 
 def _require_shareable_addresses() -> None:
@@ -138,7 +149,9 @@ def _load_host_node() -> Node:
 
 def _build_unreachable_refusal(reason: str) -> Refusal:
     return build_database_down_refusal(
-        reason, "compare DATABASE_URL with that of the host node, and check pg_hba.conf and the firewall"
+        reason,
+        "compare DATABASE_URL with that of the host node, and check pg_hba.conf and the firewall; "
+        f"if PostgreSQL has a new certificate, join again: {DMS} machines invite --worker",
     )
 
 

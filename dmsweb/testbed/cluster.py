@@ -16,6 +16,7 @@ from capabilities.rules.product import ROOT
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.variables import parse_variables
 from dmsweb.home import write_private
+from dmsweb.launch.pins import join_url_options
 from dmsweb.launch.processes.logs import read_last_log_line
 from dmsweb.testbed import database
 from dmsweb.testbed.rules.plan import DATABASE_PORT, BedLayout, MachineLayout
@@ -28,8 +29,14 @@ POLL_S = 0.5
 
 def build_url(plan: BedLayout) -> str:
     """Return the address of the site's database, with all its servers."""
+    certificate = _get_folder(plan.hosts[0]) / "tls" / "postgresql.crt"
+    options = {"sslmode": "verify-ca", "sslrootcert": str(certificate)}
+    return join_url_options(f"{_build_login(plan, database.USER)}/{database.NAME}", options)
+
+
+def _build_login(plan: BedLayout, user: str) -> str:
     servers = ",".join(f"{host.address}:{DATABASE_PORT}" for host in plan.hosts)
-    return f"postgresql://{database.USER}:{_ensure_password(plan)}@{servers}/{database.NAME}"
+    return f"postgresql://{user}:{_ensure_password(plan)}@{servers}"
 
 
 def create(plan: BedLayout) -> None:
@@ -38,12 +45,12 @@ def create(plan: BedLayout) -> None:
     for host in plan.hosts:
         start(plan, host)
     # The rules of the cluster admit its superuser only from the hosts.
-    login = build_url(plan).replace(f"//{database.USER}:", "//postgres:").removesuffix(database.NAME)
+    login = _build_login(plan, "postgres")
     psql = (
         *build_netns_prefix(plan.hosts[0].netns),
         "psql",
         "-Atw",
-        f"{login}postgres?target_session_attrs=read-write",
+        f"{login}/postgres?target_session_attrs=read-write",
     )
     standbys = "SELECT count(*) = 2 AND bool_or(sync_state = 'sync') FROM pg_stat_replication"
     until = time.monotonic() + NUMBERS.ready_timeout_s + NUMBERS.testbed_database_timeout_s

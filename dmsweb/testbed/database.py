@@ -18,6 +18,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from dmsweb.home import write_private
 from dmsweb.launch.processes.logs import read_last_log_line
+from dmsweb.setup.certificate import ensure_certificate_in
 from dmsweb.testbed.rules.plan import DATABASE_PORT, MachineLayout
 from dmsweb.testbed.shell import PATH, build_netns_prefix, run_program
 
@@ -99,6 +100,11 @@ def _init_data_folder(site: MachineLayout) -> None:
     auth = ("--auth", "scram-sha-256", "--pwfile", str(password_file), "--username", USER)
     _run(site, "initdb", "--pgdata", str(folder / "data"), *auth, "--no-sync", "--encoding", "UTF8")
     password_file.unlink()
+    ensure_certificate_in(folder / "tls", [site.address])
+    for source, target in (("key.pem", "server.key"), ("certificate.pem", "server.crt")):
+        os.chown((folder / "tls" / source).rename(folder / "data" / target), account.pw_uid, account.pw_gid)
+    with (folder / "data" / "postgresql.conf").open("a") as configuration:
+        configuration.write("ssl = on\n")
     with (folder / "data" / "pg_hba.conf").open("a") as rules:
         rules.write("host all all 0.0.0.0/0 scram-sha-256\n")  # only the test-bed can reach it
 

@@ -98,6 +98,19 @@ def require_not_leader(node: Node) -> None:
     )
 
 
+def require_other_key_holder(node: Node, now: datetime) -> None:
+    """Raise Refusal if the node is a host and no other one runs: it may have the only copy of the site's key."""
+    hosts = list_hosts()
+    running_others = [host for host in hosts if host.node != node and is_host_present(host, now)]
+    if not running_others and any(host.node == node for host in hosts):
+        raise Refusal(
+            "no_successor",
+            f"no other host runs, so {node.name} may have the only copy of the site's key",
+            status=409,
+            hint="start another host first",
+        )
+
+
 def remove_host(node: Node) -> None:
     """Let a node that leaves the site lead no more."""
     if Host.objects.filter(node=node).delete()[0]:

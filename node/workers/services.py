@@ -4,7 +4,7 @@ The invitation of a worker node is a row like the invitation of a site. It allow
 """
 
 import itertools
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -23,7 +23,7 @@ from capabilities.selectors import get_site_identity
 from node.actors.registry import Call
 from node.machine.services.hardware import record_node_event
 from node.machine.signals import capacity_freed
-from node.models import Invitation, Node
+from node.models import Host, Invitation, Node, ServiceCertificate
 from node.outside import OUTSIDE
 from node.pages.live import publish_live_update
 from node.peers.rules.invitations import WORKER_REDEEM_CAPABILITY, InvitationLink
@@ -47,14 +47,41 @@ KEPT = timedelta(seconds=NUMBERS.expired_kept_s)
 
 
 def require_shared_services() -> dict[str, Any]:
-    """Return the addresses of the site's database and broker, and what is wrong with them. Raise Refusal when this
-    process does not know them."""
+    """Return the addresses and certificates of the site's database and broker. Raise Refusal if another machine could
+    not use them."""
     source: Callable[[], dict[str, Any]] | None = OUTSIDE.shared
     if source is None:
         raise Refusal(
             "not_shared", "this process does not know the address of the site's database", status=503
         )
-    return source()
+    shared_services = source()
+    if shared_services["faults"]:
+        raise Refusal(
+            "not_shared",
+            "another machine cannot join this site as a worker node: "
+            + "; ".join(problem for problem, _ in shared_services["faults"]),
+            status=409,
+            hint="start it with "
+            + " and ".join(hint for _, hint in shared_services["faults"])
+            + " (docs/site/several-machines.md)",
+        )
+    return shared_services
+
+
+def expects_other_machines(now: datetime) -> bool:
+    """Say whether the site has ever had a second machine, which may return, or has invited one."""
+    if Node.objects.count() > 1 or Host.objects.exists():
+        return True
+    invitations = Invitation.objects.filter(ended_at=None, expires_at__gt=now)
+    return [REDEEM] in invitations.values_list("offers", flat=True)
+
+
+def publish_certificates(certificates: Mapping[str, str]) -> None:
+    """Store the certificates of the site's Redis and PostgreSQL, by service, in place of earlier ones."""
+    with transaction.atomic():
+        ServiceCertificate.objects.exclude(service__in=certificates).delete()
+        for service, pem in certificates.items():
+            ServiceCertificate.objects.update_or_create(service=service, defaults={"pem": pem})
 
 
 def invite_worker_node(
@@ -74,16 +101,6 @@ def invite_worker_node(
             capability="/",
         )
     shared_services = require_shared_services()
-    if shared_services["faults"]:
-        raise Refusal(
-            "not_shared",
-            "another machine cannot join this site as a worker node: "
-            + "; ".join(problem for problem, _ in shared_services["faults"]),
-            status=409,
-            hint="start it with "
-            + " and ".join(hint for _, hint in shared_services["faults"])
-            + " (docs/site/several-machines.md)",
-        )
     if name and Node.known.filter(name=name).exists():
         raise Refusal(
             "name_taken",
@@ -92,6 +109,7 @@ def invite_worker_node(
             hint="choose another name",
         )
     addresses = require_own_addresses()
+    OUTSIDE.shared_open()
     if host:
         OUTSIDE.hosts_begin()
     secret = PrivateKey.generate()
@@ -149,6 +167,7 @@ def issue_worker_credentials(call: Call, key: str) -> dict[str, str]:
         {
             "database_url": shared_services["database_url"],
             "redis_url": shared_services["redis_url"],
+            "certificates": shared_services["certificates"],
             "host_did": get_site_identity().did,
             "release": host_node().release,
             **({"host": OUTSIDE.host_kit()} if row.admits_host else {}),

@@ -13,9 +13,15 @@ import pytest
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.backup import databases
+from dmsweb.database.address import DatabaseAddress
+from dmsweb.home import Home
+from dmsweb.launch import pins
+from dmsweb.launch.service import postgresql
 from dmsweb.launch.service.postgresql import build_hba_rules, has_missed_address
+from dmsweb.setup.certificate import ensure_certificate_in
+from dmsweb.setup.service_certificates import UnverifiableDatabaseError, find_database_certificate
 from tests.support.require import require
-from tests.support.services import run_postgres, wait_for
+from tests.support.services import find_free_port, run_postgres, wait_for
 
 
 @pytest.fixture
@@ -24,6 +30,12 @@ def url():
         port = free.getsockname()[1]
     with run_postgres(port=port) as found:
         yield found
+
+
+@pytest.fixture
+def tls_url():
+    with run_postgres(port=find_free_port(), tls=True) as url:
+        yield url
 
 
 def test_a_server_that_does_not_listen_on_an_address_of_the_machine_is_noticed(url):
@@ -41,10 +53,10 @@ def test_a_server_that_does_not_listen_on_an_address_of_the_machine_is_noticed(u
         ("10.0.0.5", "8.8.8.8", False),
     ],
 )
-def test_a_machine_with_a_network_of_one_address_is_admitted(url, own, other, admitted):
-    with psycopg.connect(url, autocommit=True) as server:
+def test_a_machine_with_a_network_of_one_address_is_admitted(tls_url, own, other, admitted):
+    with psycopg.connect(tls_url, autocommit=True) as server:
         file = Path(server.execute("SHOW hba_file").fetchone()[0])
-        file.write_text("\n".join(build_hba_rules(own, encrypted=False)))
+        file.write_text("\n".join(build_hba_rules(own)))
         rules = server.execute("SELECT address, netmask, error FROM pg_hba_file_rules").fetchall()
         assert [error for *_, error in rules if error] == []
     ranges = [ip_network((at, int(ip_address(mask)).bit_count())) for at, mask, _ in rules if mask]
@@ -102,3 +114,36 @@ def test_a_dump_opens_a_client_key_that_has_a_passphrase(url, dump, tmp_path):
     assert dump(**options, sslpassword="two words").startswith(b"PGDMP")
     with pytest.raises(Refusal, match="private key"):
         dump(**options, sslpassword="another")
+
+
+def test_installation_turns_tls_on_and_a_node_accepts_only_that_certificate(url, tmp_path, monkeypatch):
+    def run_sql(statements):
+        command = ["psql", "-XAtq", "-v", "ON_ERROR_STOP=1", url]
+        return subprocess.run(
+            command, input=statements, capture_output=True, text=True, check=True
+        ).stdout.strip()
+
+    # The installation reaches the machine's own cluster as the user postgres.
+    monkeypatch.setattr(postgresql, "_run_sql", run_sql)
+    assert postgresql._enable_tls("127.0.0.1")
+    run_sql("SELECT pg_reload_conf()")
+    wait_for(lambda: "\nt" in run_sql("SHOW ssl; SELECT bool_or(ssl) FROM pg_stat_ssl"), what="TLS")
+    assert not postgresql._enable_tls("127.0.0.1")
+
+    (home := Home(tmp_path / "home")).create()
+    pins.save_pin(home, "database", find_database_certificate(DatabaseAddress.parse(url)))
+    psycopg.connect(pins.pin_database_url(home, url)).close()
+    ensure_certificate_in(tmp_path / "other", ["127.0.0.1"])
+    pins.save_pin(home, "database", (tmp_path / "other" / "certificate.pem").read_text())
+    with pytest.raises(psycopg.OperationalError, match="certificate verify failed"):
+        psycopg.connect(pins.pin_database_url(home, url))
+
+
+def test_database_on_another_machine_needs_a_named_certificate(tmp_path):
+    # The machine does not have this address, so nothing is sent.
+    remote = "postgresql://dms:secret@192.0.2.1/dms"
+    with pytest.raises(UnverifiableDatabaseError, match="another machine"):
+        find_database_certificate(DatabaseAddress.parse(f"{remote}?sslmode=require"))
+    (file := tmp_path / "authority.pem").write_text("the authority")
+    assert find_database_certificate(DatabaseAddress.parse(f"{remote}?sslrootcert={file}")) == "the authority"
+    assert find_database_certificate(DatabaseAddress.parse(f"{remote}?sslmode=disable")) == ""

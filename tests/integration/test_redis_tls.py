@@ -5,11 +5,17 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
+import redis
 
+from dmsweb.home import Home
+from dmsweb.launch import broker, pins
+from dmsweb.launch.processes import recipes
+from dmsweb.setup.service_certificates import derive_broker_certificate
+from node.broker_pinning import build_pin_options
 from tests.support.require import require
 from tests.support.services import find_free_port, wait_for
 from tests.support.tls_proxy import TlsProxy
@@ -87,8 +93,9 @@ def _listens(port: int) -> bool:
     return False
 
 
-def _asked(url: str, home: Path) -> dict[str, str]:
+def _asked(url: str, home: Path, **variables: str) -> dict[str, str]:
     environment = os.environ | {
+        **variables,
         "REDIS_URL": url,
         "DMS_HOME": str(home),
         "DJANGO_SETTINGS_MODULE": "dmsweb.settings",
@@ -114,3 +121,48 @@ def test_redis_certificate_must_be_trusted_unless_the_url_disables_verification(
     url, certificate = guarded
     found = _asked(url + asked.format(certificate=certificate), tmp_path)
     assert found == dict.fromkeys(("celery", "channels", "streams", "cache"), answer)
+
+
+def test_pin_rules_out_a_certificate_that_the_system_trusts(
+    guarded: tuple[str, Path], tmp_path: Path
+) -> None:
+    url, certificate = guarded
+    (home := Home(tmp_path)).create()
+    pins.save_pin(home, "broker", derive_broker_certificate(home).pin_file)
+    answers = _asked(pins.pin_broker_url(home, url), tmp_path, SSL_CERT_FILE=str(certificate))
+    assert list(answers.values()) == ["unknown certificate"] * 4
+
+
+def test_embedded_redis_answers_all_clients_over_pinned_tls_only(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (home := Home(tmp_path)).create()
+    port = find_free_port()
+    monkeypatch.delenv("REDIS_URL", raising=False)
+    monkeypatch.setenv("DMS_BROKER_LISTEN", f"127.0.0.1:{port}")
+    with ExitStack() as stack:
+
+        def start(recipe: recipes.ProcessRecipe) -> None:
+            process = subprocess.Popen(
+                recipe.command, env=os.environ | recipe.environment, stdout=subprocess.DEVNULL
+            )
+            stack.enter_context(process)
+            stack.callback(process.terminate)
+
+        start(recipes.build_broker_recipe(home, {}))
+        wait_for(lambda: broker.is_broker_responding(home), what="Redis")
+        assert recipes.build_broker_tls_recipe(home) is None
+        assert not _listens(port)
+
+        certificate = derive_broker_certificate(home)
+        broker.get_broker_key_path(home).write_text(certificate.server_file)
+        pins.save_pin(home, "broker", certificate.pin_file)
+        start(recipes.build_broker_tls_recipe(home))
+        wait_for(lambda: _listens(port), what="TLS")
+        url = pins.pin_broker_url(home, broker.build_shared_broker_url(home, f"127.0.0.1:{port}"))
+        assert list(_asked(url, tmp_path).values()) == ["answered"] * 4
+        with pytest.raises(redis.ConnectionError):
+            redis.Redis.from_url(f"redis://127.0.0.1:{port}").ping()
+        without_password = pins.pin_broker_url(home, f"redis://127.0.0.1:{port}")
+        with pytest.raises(redis.AuthenticationError):
+            redis.Redis.from_url(without_password, **build_pin_options(without_password)).ping()

@@ -11,6 +11,7 @@ import psutil
 import pytest
 import redis
 
+from dmsweb.home import Home
 from tests.support.live import operations
 from tests.support.migrated_databases import copy_into_home
 from tests.support.plain_django_site import DjangoCommands, stop_afterwards
@@ -120,8 +121,8 @@ def test_events_show_the_tasks_of_a_deployment(site: Site, beside: DjangoCommand
 
 def test_worker_continues_after_redis_was_wiped_and_restarted(site: Site, beside: DjangoCommands) -> None:
     pid = operations.get_process(site, "worker")["pid"]
-    host, port = site.environment["DMS_BROKER_LISTEN"].split(":")
-    with redis.Redis(host, int(port), password=password_of(site)) as client:
+    socket_path = str(Home(site.home).get_socket_path("redis.sock"))
+    with redis.Redis(unix_socket_path=socket_path, password=password_of(site)) as client:
         client.flushall()
     assert "pong" in celery(beside, "inspect ping --timeout 3")
     operations.wait_for_replacement(site, "redis", operations.kill_process(site, "redis"))

@@ -18,6 +18,7 @@ import psycopg
 from psycopg import sql
 
 from tests.support.require import require
+lazy from dmsweb.setup.certificate import ensure_certificate_in
 
 PATIENCE_S = 30.0
 
@@ -69,7 +70,9 @@ def run_redis(folder: Path) -> Iterator[str]:
 
 
 @contextmanager
-def run_postgres(database: str = "dms", *, port: int = 0, autovacuum: bool = False) -> Iterator[str]:
+def run_postgres(
+    database: str = "dms", *, port: int = 0, autovacuum: bool = False, tls: bool = False
+) -> Iterator[str]:
     """Run a PostgreSQL cluster; give the URL of an empty database in it.
 
     It is reached by a unix socket only; with `port` on the loopback, too, with a password, and the URL says that.
@@ -98,6 +101,13 @@ def run_postgres(database: str = "dms", *, port: int = 0, autovacuum: bool = Fal
     listen = f"-p {port} -c listen_addresses=127.0.0.1" if port else "-c listen_addresses="
     lasting = f"-c fsync=off -c full_page_writes=off -c synchronous_commit=off -c autovacuum={autovacuum}"
     options = f"-k {folder} {listen} {lasting} -c jit=off -c max_connections=300"
+    if tls:
+        ensure_certificate_in(folder / "tls", [])
+        for path in (folder / "tls", *(folder / "tls").iterdir()):
+            os.chown(path, folder.stat().st_uid, -1)
+        options += (
+            f" -c ssl=on -c ssl_key_file={folder}/tls/key.pem -c ssl_cert_file={folder}/tls/certificate.pem"
+        )
     run("pg_ctl", "--pgdata", data, "--wait", "--log", str(folder / "log"), "--options", options, "start")
     try:
         at = ("--port", str(port)) if port else ()

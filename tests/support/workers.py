@@ -61,7 +61,7 @@ class Machines:
 def run_machines(settings: Mapping[str, str] | None = None) -> Iterator[Machines]:
     """Run the host; everything is stopped and removed at the end. `settings` apply to all machines."""
     folder = Path(tempfile.mkdtemp(prefix="dms-machines-"))
-    with run_postgres(port=find_free_port()) as url:
+    with run_postgres(port=find_free_port(), tls=True) as url:
         broker = f"127.0.0.1:{find_free_port()}"
         shared = dict(settings or {})
         host = Site(folder / "host", shared | {"DATABASE_URL": url, "DMS_BROKER_LISTEN": broker})

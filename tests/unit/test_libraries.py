@@ -20,6 +20,7 @@ PRIVATE = re.compile(r"(?:self\.|super\(\)\.|def )(_[a-z]\w*)")
 DOCUMENTED = {"_db", "_meta", "_open", "_save", "_state"}
 # docs/development/contributing.md has the reason for each.
 EXCEPTIONS = {
+    "node/broker_pinning.py",
     "workers/p2p/loop/broadcasts/reader.py",
     "workers/p2p/loop/connections/peer_limits.py",
     "workers/p2p/loop/dht.py",

@@ -20,6 +20,7 @@ from redis import Redis, RedisError
 
 from capabilities.config.numbers import NUMBERS
 from node.broker import create_redis_client
+from node.broker_pinning import build_pin_options
 from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
 
 PREFIX: Final = "dms-channel"
@@ -140,7 +141,10 @@ class AsyncChannel:
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
         self._redis = redis.asyncio.Redis.from_url(
-            settings.REDIS_URL, socket_timeout=EXPIRY_S, socket_connect_timeout=2.0
+            settings.REDIS_URL,
+            socket_timeout=EXPIRY_S,
+            socket_connect_timeout=2.0,
+            **build_pin_options(settings.REDIS_URL, asynchronous=True),
         )
 
     async def receive(self) -> bytes | str | None:

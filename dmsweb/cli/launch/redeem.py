@@ -8,6 +8,7 @@ from typing import Any
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.home import Home
+from dmsweb.launch import pins
 from dmsweb.launch.hosts.kit import unpack_host_kit
 from dmsweb.launch.site_addresses import SharedAddresses
 from node.actors.rules.envelope import Envelope, compose_envelope
@@ -26,7 +27,7 @@ TIMEOUT_S = 20.0
 def redeem_worker_invitation(text: str, progress: Callable[[str], object], home: Home) -> SharedAddresses:
     """Return the addresses that the site shares with this machine. Raises Refusal if the link or the site refuses.
 
-    If the link invites a host, `home` gets the site's keys.
+    `home` gets the certificates of both servers and, if the link invites a host, the site's keys.
     """
     link = InvitationLink.parse(text)
     link.require_unexpired(time.time_ns())
@@ -42,7 +43,12 @@ def redeem_worker_invitation(text: str, progress: Callable[[str], object], home:
     unsealed = rules.unseal_worker_credentials(
         _request_sealed_addresses(link, rules.format_public_key_hex(key)), key, link.holder
     )
-    site = SharedAddresses(str(unsealed["database_url"]), str(unsealed["redis_url"]), host_did=link.did)
+    pins.replace_pins(home, unsealed.get("certificates", {}))  # a site of release 0.7 sends none
+    site = SharedAddresses(
+        pins.pin_database_url(home, str(unsealed["database_url"])),
+        pins.pin_broker_url(home, str(unsealed["redis_url"])),
+        host_did=link.did,
+    )
     if "host" in unsealed:
         unpack_host_kit(home, unsealed["host"], site)
     return site

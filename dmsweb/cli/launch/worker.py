@@ -20,6 +20,7 @@ from dmsweb.home import Home
 from dmsweb.launch import affected_work, control, site_addresses
 from dmsweb.launch.hosts import membership
 lazy from dmsweb.cli.launch.redeem import redeem_worker_invitation
+lazy from dmsweb.launch.hosts.kit import delete_host_kit
 lazy from dmsweb.launch.processes.logs import read_last_log_line
 
 
@@ -57,8 +58,12 @@ def worker(session: Session, action: str, node: str, link: str, detach: bool, fo
         return
     os.environ["DMS_HOME"] = str(home.root)
     if action == "leave":
-        response = _leave_site(session, home)
-        session.show(response, f"{response['node']} has left the site; its key stays here")
+        was_host = membership.is_host(home)
+        name = _leave_site(session, home)
+        keys = (
+            "its copy of the site's key is deleted, except in backups" if was_host else "its key stays here"
+        )
+        session.show({"node": name}, f"{name} has left the site; {keys}")
         return
     if control.read_site_status(home)["running"]:
         raise Refusal(
@@ -149,8 +154,8 @@ def _preview_leaving(*options: str) -> list[str]:
     return affected_work.read_warnings(subprocess.run(command, capture_output=True, text=True, check=False))
 
 
-def _leave_site(session: Session, home: Home) -> dict[str, Any]:
-    """Withdraw the node's offer from the site, stop the worker, and delete the site's addresses from this home."""
+def _leave_site(session: Session, home: Home) -> str:
+    """Withdraw the node's offer, stop the worker, and delete the site's secrets here; return the node's name."""
     addresses = site_addresses.load_addresses(home)
     if addresses is None and not membership.is_host(home):
         raise Refusal(
@@ -177,6 +182,8 @@ def _leave_site(session: Session, home: Home) -> dict[str, Any]:
             response.get("code", "cannot_leave"), response["fault"], hint=response.get("hint", ""), status=409
         )
     control.stop(home)
+    if membership.is_host(home):
+        delete_host_kit(home, response["site"])
     site_addresses.delete_addresses(home)
     control.forget_port(home)
-    return response
+    return str(response["node"])

@@ -22,6 +22,7 @@ from dmsweb.launch.listen import LOOPBACK, open_listener
 from dmsweb.launch.listen_settings import ListenOptions, choose_usable_settings, describe_lost_address
 from dmsweb.launch.processes import members, table
 from dmsweb.launch.report import StartupError
+lazy from node.broker_pinning import build_pin_options
 
 GIB = 1 << 30
 COMFORTABLE_DISK_BYTES = 5 * GIB
@@ -55,8 +56,9 @@ def check_broker() -> CheckResult:
 
 def _check_external_broker() -> CheckResult:
     try:
+        url = env_text("REDIS_URL")
         with redis.Redis.from_url(
-            env_text("REDIS_URL"), socket_connect_timeout=TIMEOUT_S, socket_timeout=TIMEOUT_S
+            url, socket_connect_timeout=TIMEOUT_S, socket_timeout=TIMEOUT_S, **build_pin_options(url)
         ) as client:
             client.ping()
     except (redis.RedisError, ValueError, OSError) as error:

@@ -2,19 +2,22 @@
 
 import os
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, TypedDict
 
 from capabilities.key import custody
 from capabilities.key.rules import keystore
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from dmsweb.env import env_text
 from dmsweb.home import Home
 from dmsweb.launch import site_addresses
-from dmsweb.launch.broker import LISTEN, read_broker_listen_address
+from dmsweb.launch.broker import LISTEN, get_broker_key_path, read_broker_listen_address
 from dmsweb.launch.hosts import membership
 from dmsweb.launch.hosts.election import WILDCARDS
 from dmsweb.launch.hosts.membership import Membership
+from dmsweb.launch.processes import table
 from workers.probes.network import find_source_address
 
 FILES: Final = (
@@ -60,8 +63,12 @@ def unpack_host_kit(home: Home, kit: HostKit, site: site_addresses.SharedAddress
     if site_file.exists() and not own_file.exists():
         site_file.rename(own_file)
     _keep_copy(site_file)  # the home may be that of another site's host
-    own_key = keystore.load_or_create_key(own_file, passphrase, cost)
     site_key = PrivateKey.unmarshal(bytes.fromhex(kit["key"]))
+    last_peer_id = table.read_json(home.path("run", "last.json")).get("peer_id")
+    if not own_file.exists() and last_peer_id == site_key.public.peer_id():
+        # The first machine returns. Its node, which has the volumes in this home, has the site's key.
+        keystore.write_keystore(own_file, keystore.seal_key(own_file.stem, site_key, passphrase, cost))
+    own_key = keystore.load_or_create_key(own_file, passphrase, cost)
     keystore.write_keystore(site_file, keystore.seal_key(custody.KEY_NAME, site_key, passphrase, cost))
     for name in kit["files"].keys() & FILES:
         _keep_copy(home.path(name), kit["files"][name])
@@ -76,6 +83,22 @@ def unpack_host_kit(home: Home, kit: HostKit, site: site_addresses.SharedAddress
     membership.write(
         home, Membership(own_key.public.peer_id(), address, kit["bind"] or address, kit["port"], settings)
     )
+
+
+def delete_host_kit(home: Home, site_did: str) -> None:
+    """Delete the site's key and secrets from the home of a host that has left. The key of its own node stays."""
+    site_file, own_file = home.path("key", f"{custody.KEY_NAME}.json"), home.path(*custody.OWN_FILE)
+    for path in (*site_file.parent.glob(f"{site_file.name}*"), own_file):
+        # A copy may be missing, or be that of another site, under another passphrase.
+        with suppress(keystore.KeystoreError):
+            key = keystore.unseal_key(keystore.read_keystore(path), home.get_passphrase())
+            if encode_did_key(key.public) == site_did:
+                path.unlink()
+    if own_file.exists():
+        own_file.rename(site_file)
+    for name in (*FILES, "secrets/cli-token", "run/redis.conf"):
+        home.path(name).unlink(missing_ok=True)
+    get_broker_key_path(home).unlink(missing_ok=True)
 
 
 def _keep_copy(path: Path, new_text: str = "") -> None:

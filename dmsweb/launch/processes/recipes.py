@@ -7,14 +7,21 @@ from pathlib import Path
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import INSTALLED, ROOT
+from dmsweb.env import env_text
 from dmsweb.home import Home
 from dmsweb.launch import site_addresses
-from dmsweb.launch.broker import build_broker_command, locate_broker_program
+from dmsweb.launch.broker import (
+    build_broker_command,
+    get_broker_key_path,
+    locate_broker_program,
+    read_broker_listen_address,
+)
 from dmsweb.launch.processes.child import ProcessRecipe
 from dmsweb.launch.processes.members import SUPERVISED
 from dmsweb.launch.report import StartupError
 
 NETWORK = "network"
+BROKER_TLS = "redis-tls"
 PROCESSES_MAX = 64
 WEB = "dmsweb.launch.web"
 # Rows are the truth, so workers have nothing to learn from each other. Their heartbeats only serve monitors.
@@ -58,6 +65,18 @@ def build_broker_recipe(home: Home, environment: dict[str, str]) -> ProcessRecip
             str(error), "or remove the setting: then only processes on this machine can connect"
         ) from None
     return ProcessRecipe("redis", command, environment, home.path("log", "redis.log"))
+
+
+def build_broker_tls_recipe(home: Home) -> ProcessRecipe | None:
+    """Return the process that lets other machines reach the embedded Redis; None until one of them is invited."""
+    if not get_broker_key_path(home).exists() or env_text("REDIS_URL") or not read_broker_listen_address():
+        return None
+    return ProcessRecipe(
+        BROKER_TLS,
+        _build_python_command("dmsweb.launch.broker_tls"),
+        build_site_environment(home, "", 0) | _build_process_variables(home, BROKER_TLS),
+        home.path("log", f"{BROKER_TLS}.log"),
+    )
 
 
 def build_fence_recipe(home: Home) -> ProcessRecipe:

@@ -1,6 +1,7 @@
 """The database of a site with several machines: a role and a database in the PostgreSQL of this machine."""
 
 import errno
+import os
 import re
 import secrets
 import shutil
@@ -15,6 +16,7 @@ from urllib.parse import urlsplit
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.launch.service import places
+lazy from dmsweb.setup.certificate import ensure_certificate_in
 
 NAME = "dms"
 ADMIN = "postgres"
@@ -50,25 +52,21 @@ def ensure_database(address: str, password: str, report: Callable[[str], object]
     _run_sql(f"SET password_encryption = 'scram-sha-256'; ALTER ROLE {NAME} LOGIN PASSWORD '{password}'")
     if NAME not in _run_sql("SELECT datname FROM pg_database").split():
         _run_sql(f"CREATE DATABASE {NAME} OWNER {NAME} ENCODING 'UTF8' TEMPLATE template0")
-    encrypted = _run_sql("SHOW ssl") == "on"
     if (
         _add_listen_address(address)
-        | _add_hba_rules(build_hba_rules(address, encrypted=encrypted))
+        | _enable_tls(address)
+        | _add_hba_rules(build_hba_rules(address))
         | _raise_connection_limit()
     ):
         places.run_system_command(["systemctl", "restart", "postgresql"], "restarting PostgreSQL")
     host = f"[{address}]" if ":" in address else address
-    return f"postgresql://{NAME}:{password}@{host}:{_run_sql('SHOW port')}/{NAME}?sslmode=" + (
-        "require" if encrypted else "disable"
-    )
+    return f"postgresql://{NAME}:{password}@{host}:{_run_sql('SHOW port')}/{NAME}?sslmode=require"
 
 
-def build_hba_rules(address: str, *, encrypted: bool) -> list[str]:
+def build_hba_rules(address: str) -> list[str]:
     """Return the lines of pg_hba.conf for the networks of this machine, and for the private range of its `address`."""
     sources = ["samenet", *(str(network) for network in PRIVATE if ip_address(address) in network)]
-    return [
-        f"{'hostssl' if encrypted else 'host'} {NAME} {NAME} {source} scram-sha-256" for source in sources
-    ]
+    return [f"hostssl {NAME} {NAME} {source} scram-sha-256" for source in sources]
 
 
 def has_missed_address(url: str, wait_s: float = ADDRESS_WAIT_S) -> bool:
@@ -170,6 +168,23 @@ def _add_hba_rules(wanted: list[str]) -> bool:
         with file.open("a") as rules:
             rules.writelines(f"{line}\n" for line in ("", "# Further machines of the site.", *new))
     return bool(new)
+
+
+def _enable_tls(address: str) -> bool:
+    """Give a PostgreSQL without TLS a self-signed certificate; return whether it had none."""
+    if _run_sql("SHOW ssl") == "on":
+        return False
+    data = Path(_run_sql("SHOW data_directory"))
+    folder, owner = data / "dms-tls", data.stat()
+    ensure_certificate_in(folder, [address])
+    for path in (folder, *folder.iterdir()):
+        os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)
+    _run_sql(
+        "ALTER SYSTEM SET ssl_key_file = 'dms-tls/key.pem';"
+        "ALTER SYSTEM SET ssl_cert_file = 'dms-tls/certificate.pem';"
+        "ALTER SYSTEM SET ssl = on"
+    )
+    return True
 
 
 def _raise_connection_limit() -> bool:

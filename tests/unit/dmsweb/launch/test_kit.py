@@ -2,10 +2,14 @@
 
 import pytest
 
+from capabilities.key.rules import keystore
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from dmsweb.home import Home
 from dmsweb.launch.control import has_site
-from dmsweb.launch.hosts.kit import HostKit, unpack_host_kit
+from dmsweb.launch.hosts import membership
+from dmsweb.launch.hosts.kit import FILES, HostKit, delete_host_kit, unpack_host_kit
+from dmsweb.launch.processes.table import write_json
 from dmsweb.launch.site_addresses import SharedAddresses
 
 
@@ -51,3 +55,44 @@ def test_unstarted_postgresql_site_is_detected_in_its_home(tmp_path):
     assert not has_site(home)
     home.get_or_create_secret("cli-token")
     assert has_site(home)
+
+
+def join_as_host(home: Home, site_key: PrivateKey) -> str:
+    """Unpack a kit with all files; return the peer id of the home's node."""
+    files = dict.fromkeys(FILES, "secret of the site")
+    kit = HostKit(
+        key=site_key.marshal().hex(), files=files, settings={}, bind="", port=8765, broker_port=6379
+    )
+    unpack_host_kit(home, kit, SharedAddresses("postgresql://127.0.0.1/dms", ""))
+    return membership.read(home).peer_id
+
+
+def list_stored_peer_ids(home: Home) -> list[str]:
+    paths = (*home.path("key").iterdir(), *home.path("secrets").glob("node-key*"))
+    keys = (keystore.unseal_key(keystore.read_keystore(path), home.get_passphrase()) for path in paths)
+    return [key.public.peer_id() for key in keys]
+
+
+def test_leaving_host_deletes_every_copy_of_the_site_key_and_keeps_its_own(tmp_path):
+    (home := Home(tmp_path)).create()
+    site_key = PrivateKey.generate()
+    join_as_host(home, site_key)
+    own_peer_id = join_as_host(home, site_key)  # leaves a backup of the same key
+    delete_host_kit(home, encode_did_key(site_key.public))
+    assert list_stored_peer_ids(home) == [own_peer_id]
+    assert [
+        path for path in tmp_path.rglob("*") if path.is_file() and "of the site" in path.read_text()
+    ] == []
+    assert join_as_host(home, site_key) == own_peer_id
+
+
+def test_first_host_leaves_without_any_key_and_returns_as_the_same_node(tmp_path):
+    (home := Home(tmp_path)).create()
+    site_key = keystore.load_or_create_key(
+        home.path("key", "dms.json"), home.get_passphrase(), keystore.RANDOM_N
+    )
+    write_json(home.path("run", "last.json"), {"peer_id": site_key.public.peer_id()})
+    for _ in range(2):
+        delete_host_kit(home, encode_did_key(site_key.public))
+        assert list_stored_peer_ids(home) == []
+        assert join_as_host(home, site_key) == site_key.public.peer_id()

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from dmsweb.home import Home
-from dmsweb.launch import site_addresses
+from dmsweb.launch import pins, site_addresses
 from dmsweb.launch.broker import build_broker_command, build_embedded_broker_url
 from dmsweb.launch.site_addresses import SharedAddresses
 from dmsweb.settings import _build_databases
@@ -74,9 +74,10 @@ def test_embedded_broker_password_is_not_in_its_command_line(
     monkeypatch.setenv("DMS_BROKER_LISTEN", "0.0.0.0:7001")
     url = build_embedded_broker_url(home)
     password = home.get_or_create_secret("broker")
-    assert url == f"redis://:{password}@127.0.0.1:7001/0"
+    assert url == f"unix://:{password}@{home.get_socket_path('redis.sock')}"
     command = build_broker_command("redis-server", home, 1 << 20)
     assert password not in " ".join(command)
+    assert command[command.index("--port") + 1] == "0"
     assert Path(command[1]).read_text() == f"requirepass {password}\n"
     assert stat.S_IMODE(Path(command[1]).stat().st_mode) == 0o600
     monkeypatch.setenv("DMS_BROKER_LISTEN", "7001")
@@ -105,3 +106,35 @@ def test_libpq_options_are_taken_from_the_database_url(
     assert set(options) == {"sslmode", "sslrootcert", *silent}
     monkeypatch.setenv("DATABASE_URL", DATABASE)
     assert set(_build_databases()["default"]["OPTIONS"]) == silent
+
+
+@pytest.mark.parametrize(
+    ("query", "pinned_query"),
+    [
+        ("", "?sslmode=verify-ca&sslrootcert={pin}"),
+        ("?sslmode=require&options=-c%20a", "?sslmode=verify-ca&options=-c%20a&sslrootcert={pin}"),
+        ("?sslmode=verify-full", "?sslmode=verify-full&sslrootcert={pin}"),
+        ("?sslmode=disable", "?sslmode=disable"),
+        ("?sslrootcert=/etc/db.pem", "?sslrootcert=/etc/db.pem"),
+    ],
+)
+def test_database_pin_applies_unless_the_url_decides_itself(
+    tmp_path: Path, query: str, pinned_query: str
+) -> None:
+    (home := Home(tmp_path)).create()
+    address = "postgresql://dms:pw@[fd00::1]:5432,[fd00::2]:5432/dms"
+    assert pins.pin_database_url(home, address + query) == address + query
+    pins.replace_pins(home, {"database": "certificate"})
+    pinned = pins.pin_database_url(home, address + query)
+    assert pinned == address + pinned_query.format(pin=pins.get_pin_path(home, "database"))
+    assert pins.pin_database_url(home, pinned) == pinned
+
+
+def test_only_an_invitation_replaces_a_pin(tmp_path: Path) -> None:
+    (home := Home(tmp_path)).create()
+    assert pins.add_missing_pins(home, {"broker": "first"})
+    assert not pins.add_missing_pins(home, {"broker": "second"})
+    assert pins.get_pin_path(home, "broker").read_text() == "first"
+    assert pins.pin_broker_url(home, REDIS).startswith("rediss://:pw@10.0.0.5:6379/0?ssl_pin=")
+    pins.replace_pins(home, {"database": "of a site with an external Redis"})
+    assert pins.pin_broker_url(home, REDIS) == REDIS

@@ -38,6 +38,7 @@ NOT_RECORDED = {
         "host",
         "idempotentrequest",
         "leadership",
+        "servicecertificate",
         "networkhost",
         "nodeevent",
         "notice",

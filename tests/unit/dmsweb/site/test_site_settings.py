@@ -284,7 +284,9 @@ def test_addresses_count_as_local_only_if_all_are_loopback(addresses, host):
     ],
 )
 def test_invitation_with_a_loopback_address_shows_a_warning(people, monkeypatch, path, form):
-    monkeypatch.setenv("DATABASE_URL", "postgresql://dms:secret@db.example.org/dms")
+    monkeypatch.setenv(
+        "DATABASE_URL", "postgresql://dms:secret@db.example.org/dms?sslmode=verify-full&sslrootcert=system"
+    )
     monkeypatch.setenv("DMS_WORKER_REDIS_URL", "redis://:secret@db.example.org")
     client = people.client("alice")
     ask(people, address="http://127.0.0.1:8765")

@@ -32,6 +32,7 @@ pytestmark = pytest.mark.django_db
 GIVEN: dict[str, Any] = {
     "database_url": "postgresql://u:secret@db/dms",
     "redis_url": "redis://:secret@broker/0",
+    "certificates": {"broker": "the certificate"},
     "faults": [],
     "warnings": ["look at this"],
 }
@@ -78,6 +79,7 @@ def test_worker_invitation_is_single_use_and_sealed_for_the_redeeming_key(host: 
     assert rules.unseal_worker_credentials(answer, key, link.holder) == {
         "database_url": GIVEN["database_url"],
         "redis_url": GIVEN["redis_url"],
+        "certificates": GIVEN["certificates"],
         "host_did": host.node.identity.did,
         "release": "",
     }
@@ -216,3 +218,10 @@ def test_installed_service_suggests_the_site_install_command_for_joining(
 ) -> None:
     monkeypatch.setattr(type(settings.DMS_HOME), "is_service_home", True)
     assert workers_invite(host, WorkerInviteRequest()).command.startswith("sudo ./dms site install --join ")
+
+
+def test_site_expects_other_machines_only_while_a_worker_invitation_is_valid(host: Call) -> None:
+    assert not workers.expects_other_machines(host.now)
+    invited(host)
+    assert workers.expects_other_machines(host.now)
+    assert not workers.expects_other_machines(host.now + timedelta(hours=2))
