@@ -8,11 +8,24 @@ import fcntl
 import json
 import os
 import signal
+import time
 from pathlib import Path
-from typing import IO, Any
+from typing import IO, Any, Final, NamedTuple
 
 from capabilities.rules.atomic_files import PRIVATE, write_atomically
 from dmsweb.home import Home
+
+# A process that hangs in the kernel may never end, and may hold nothing that the next start needs.
+LEFTOVERS_END_S: Final = 60.0
+LEFTOVERS_POLL_S: Final = 0.02
+
+
+class ProcessStat(NamedTuple):
+    """The facts of /proc/PID/stat that tell which process this is, and whether it has ended."""
+
+    is_zombie: bool
+    threads: int
+    start_ticks: int
 
 
 def write_json(path: Path, document: Any) -> None:
@@ -66,14 +79,18 @@ def find_supervisor_pid(home: Home) -> int | None:
     return None
 
 
-def read_start_ticks(pid: int) -> int | None:
-    """Return the start time of a process in clock ticks since boot. With the pid it identifies the process."""
+def _read_stat(pid: int) -> ProcessStat | None:
     try:
-        text = Path(f"/proc/{pid}/stat").read_text()
+        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     except OSError:
         return None
-    fields = text.rpartition(")")[2].split()
-    return None if fields[0] == "Z" else int(fields[19])
+    return ProcessStat(fields[0] == "Z", int(fields[17]), int(fields[19]))
+
+
+def read_start_ticks(pid: int) -> int | None:
+    """Return the start time of a process in clock ticks since boot. With the pid it identifies the process."""
+    stat = _read_stat(pid)
+    return stat.start_ticks if stat and not stat.is_zombie else None
 
 
 def read_pss_bytes(pid: int) -> int:
@@ -98,15 +115,26 @@ def read_pss_with_children(pid: int) -> int:
 
 
 def kill_leftover_processes(home: Home) -> list[int]:
-    """Kill the processes that an earlier supervisor left; return their pids.
+    """Kill the processes that an earlier supervisor left, wait until they have ended, and return their pids.
 
-    Pid and start time tell them from other processes.
+    Pid and start time tell them from other processes. The lock is free before the kernel kills them, and a killed
+    process closes its sockets only after it has freed its memory. Until then, the site's port is in use.
     """
-    ended = []
-    for entry in read_json(home.path("run", "processes.json")).get("processes", []):
-        pid, ticks = entry.get("pid"), entry.get("start_ticks")
-        if pid and ticks and read_start_ticks(pid) == ticks:
-            with contextlib.suppress(OSError):
-                os.killpg(pid, signal.SIGKILL)
-                ended.append(pid)
-    return ended
+    entries = read_json(home.path("run", "processes.json")).get("processes", [])
+    recorded = {entry.get("pid"): entry.get("start_ticks") for entry in entries}
+    leftovers = {pid: ticks for pid, ticks in recorded.items() if pid and _may_hold_files(pid, ticks)}
+    killed = []
+    for pid in leftovers:
+        with contextlib.suppress(OSError):
+            os.killpg(pid, signal.SIGKILL)
+            killed.append(pid)
+    deadline = time.monotonic() + LEFTOVERS_END_S
+    while any(_may_hold_files(pid, leftovers[pid]) for pid in killed) and time.monotonic() < deadline:
+        time.sleep(LEFTOVERS_POLL_S)
+    return killed
+
+
+def _may_hold_files(pid: int, start_ticks: int | None) -> bool:
+    """Say whether a process has a thread left. It shows as a zombie as soon as its main thread has ended."""
+    stat = _read_stat(pid)
+    return stat is not None and stat.start_ticks == start_ticks and (not stat.is_zombie or stat.threads > 1)

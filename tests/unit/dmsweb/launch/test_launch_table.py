@@ -2,13 +2,25 @@
 
 import os
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
 from dmsweb.home import Home
 from dmsweb.launch import control
+from dmsweb.launch.listen import LOOPBACK, open_listener
 from dmsweb.launch.processes import table
+from tests.support.services import wait_for
+
+# Freeing the memory makes its death take long enough, as a busy machine does.
+SLOW_TO_DIE = """import ctypes, sys, threading
+memory = b"x" * (128 << 20)
+threading.Thread(target=threading.Event().wait).start()
+print(flush=True)
+if sys.stdin.readline():
+    ctypes.CDLL(None).pthread_exit(None)
+"""
 
 
 @pytest.fixture
@@ -69,6 +81,34 @@ def test_leftover_processes_are_killed_but_reused_pids_are_spared(home: Home) ->
         stranger.kill()
         stranger.wait()
         left.kill()
+
+
+@pytest.mark.parametrize("main_thread_has_ended", [False, True])
+def test_port_of_a_leftover_process_is_free_for_the_next_start(
+    home: Home, main_thread_has_ended: bool
+) -> None:
+    with open_listener(LOOPBACK, 0) as listener:
+        port = listener.getsockname()[1]
+        web = subprocess.Popen(
+            [sys.executable, "-I", "-c", SLOW_TO_DIE],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            pass_fds=[listener.fileno()],
+            process_group=0,
+        )
+    with web:
+        try:
+            assert web.stdin and web.stdout and web.stdout.readline()
+            entry = {"pid": web.pid, "start_ticks": table.read_start_ticks(web.pid)}
+            table.write_json(home.path("run", "processes.json"), {"processes": [entry]})
+            if main_thread_has_ended:
+                os.write(web.stdin.fileno(), b"\n")
+                wait_for(lambda: table.read_start_ticks(web.pid) is None, what="the end of the main thread")
+            killed = table.kill_leftover_processes(home)
+            open_listener(LOOPBACK, port).close()
+            assert killed == [web.pid]
+        finally:
+            web.kill()
 
 
 def test_status_of_a_missing_home_is_not_running_and_creates_nothing(tmp_path: Path) -> None:
