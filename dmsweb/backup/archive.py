@@ -13,20 +13,41 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from io import BytesIO
 from pathlib import Path
-from typing import IO, TypedDict
+from typing import IO, Literal, Protocol, TypedDict
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.backup.contents import BEFORE_FORMAT_2, BackupOmission, is_allowed_in_backup
 
-# Format 1 held a fixed list of folders, and did not say what it left out.
-FORMAT = 2
+# Format 1 held a fixed list of folders, and did not say what it left out. Format 2 had no datasets.
+FORMAT = 3
 MANIFEST = "manifest.json"
 # In a repository, the manifest and the files lie in this folder, and in no archive.
 TOP = "site"
-MANIFEST_MAX_BYTES = 64 << 20
+# Beside it, this folder has the datasets, as work/volumes of a home has.
+DATASETS_TOP = "volumes"
+# It names each chunk of the results, which takes about 600 MiB for a terabyte.
+MANIFEST_MAX_BYTES = 2 << 30
 CHUNK = 1 << 20
 RESTORE_HINT = "use another backup, because the content of this one may be wrong"
+
+
+class BackupFile(Protocol):
+    """A path, or anything else that gives the same bytes each time."""
+
+    def open(self, mode: Literal["rb"], /) -> IO[bytes]:
+        """Return the content."""
+
+
+class SavedCheckpoint(TypedDict):
+    """The results that a running job had during the backup. `digest` names their bundle in the owner's store."""
+
+    allocation: str
+    attempt: int
+    digest: str
+    size_bytes: int
+    places: list[str]
+    taken_at: str
 
 
 class FileChecksum(TypedDict):
@@ -48,11 +69,12 @@ class BackupManifest(TypedDict, total=False):
     logs: bool
     left_out: list[BackupOmission]
     files: dict[str, FileChecksum]
+    checkpoints: list[SavedCheckpoint]
     volumes: Sequence[Mapping[str, object]]
     snapshot: str
 
 
-def compute_file_checksums(files: Mapping[str, Path]) -> dict[str, FileChecksum]:
+def compute_file_checksums(files: Mapping[str, BackupFile]) -> dict[str, FileChecksum]:
     """Return the size and SHA-256 of every file, by its name in the archive. Raises OSError if one cannot be read."""
     checksums: dict[str, FileChecksum] = {}
     for name, path in files.items():
@@ -71,7 +93,9 @@ def encode_manifest(manifest: BackupManifest) -> bytes:
     return json.dumps(manifest, indent=1, sort_keys=True).encode()
 
 
-def write_backup_archive(target: IO[bytes], manifest: BackupManifest, files: Mapping[str, Path]) -> None:
+def write_backup_archive(
+    target: IO[bytes], manifest: BackupManifest, files: Mapping[str, BackupFile]
+) -> None:
     """Write the archive. `manifest` must hold the `entries` of the same files. Raises OSError if the disk is full."""
     with (
         gzip.GzipFile(fileobj=target, mode="wb", compresslevel=3, mtime=0, filename="") as zipped,
@@ -114,11 +138,13 @@ def read_backup_archive(source: IO[bytes], into: Path | None = None) -> BackupMa
     return manifest
 
 
-def read_backup_folder(top: Path, into: Path | None = None) -> BackupManifest:
-    """Check the files that restic has restored, as `read` does. With `into`, move them below that folder."""
+def read_backup_folder(top: Path, into: Path | None = None, *, skip: str = "") -> BackupManifest:
+    """Check the files that restic has restored, except in the folder `skip`. With `into`, move them below it."""
     top = top.parent.resolve() / top.name
     manifest = _parse_manifest(_require_regular_file(top, MANIFEST).read_bytes())
     for name, entry in manifest["files"].items():
+        if skip and name.startswith(f"{skip}/"):
+            continue
         path = _require_regular_file(top, name)
         if compute_file_checksums({name: path})[name] != entry:
             raise _build_damage_refusal(f"the checksum of {name} is wrong")

@@ -40,15 +40,16 @@ class ExclusionRule:
 
 
 RESULTS: Final = ExclusionRule(
-    "results of allocations; --results adds them", ("work/deployments/*/*/*/results.tar",)
+    "results that were downloaded; --results adds them", ("work/deployments/*/*/*/results.tar",)
 )
 LOGS: Final = ExclusionRule(
     "logs of allocations; --logs adds them", ("work/deployments/*/*/*.*", "work/deployments/*/*/*/*")
 )
 UPLOADS: Final = ExclusionRule(
-    "uploaded folders and downloads, except uploaded VM images; deploying again brings them",
+    "downloads from the web, uploads that no deployment needs, and the files of guests",
     ("work/volumes/*/.files",),
 )
+DATASETS: Final = ExclusionRule("the originals of datasets", ("work/volumes/*/.datasets",))
 DATABASES: Final = ExclusionRule(
     "working files of the databases; the backup has a consistent copy of each",
     ("db/*.sqlite3*", "db/migrated.*", "db/postgresql"),
@@ -59,11 +60,7 @@ VOLUMES: Final = ExclusionRule(
 # The first rule that has a path counts.
 RULES: Final = (
     UPLOADS,
-    ExclusionRule(
-        "the originals of datasets; copy them yourself, or publish them again",
-        ("work/volumes/*/.datasets",),
-        each=True,
-    ),
+    DATASETS,
     ExclusionRule("the caches of jobs, which fill again by themselves", ("work/volumes/*/.job-cache",)),
     VOLUMES,
     RESULTS,
@@ -119,6 +116,10 @@ RULES: Final = (
 )
 NO_FILE: Final = "links, and other things that are no plain files"
 UNREADABLE: Final = "files and folders that cannot be read, or whose names cannot be stored"
+WITHOUT_DATA: Final = BackupOmission(
+    what="results, checkpoints, datasets and uploads, because of --no-data",
+    paths=[*UPLOADS.patterns, *DATASETS.patterns, *RESULTS.patterns],
+)
 # Backups of format 1 do not say what they lack.
 BEFORE_FORMAT_2: Final = (
     BackupOmission(
@@ -194,5 +195,7 @@ def is_allowed_in_backup(name: str) -> bool:
     """Say whether a backup can have a file of this name. Another one could put programs into the home."""
     rule = next((candidate for candidate in RULES if candidate.match(name)), None)
     return (
-        is_plain_home_path(name) and name not in FOLDERS and rule in (None, DATABASES, UPLOADS, RESULTS, LOGS)
+        is_plain_home_path(name)
+        and name not in FOLDERS
+        and rule in (None, DATABASES, UPLOADS, DATASETS, RESULTS, LOGS)
     )

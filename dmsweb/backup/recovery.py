@@ -1,4 +1,4 @@
-"""Prepares a site from a repository for its new machine: its volumes come back, and its workloads start again."""
+"""Prepares a restored site for its new machine: its volumes come back, and its workloads start again."""
 
 import os
 from collections.abc import Callable, Mapping, Sequence
@@ -22,9 +22,11 @@ from node.backup.snapshots import sync_snapshot_rows
 from node.models import Volume
 from node.selectors import host_node
 from node.wake import suppress_wakeups
+from workers.executors.base import ExecutionState, ExecutorError
 from workers.storage.backup.restic import Restic
 from workers.storage.backup.volumes.restore import restore_snapshot_to_folder
 from workers.storage.volume.folders import get_volume_folder
+from workers.streams.terminals import require_local_execution
 
 LOST: Final = "the site was restored from a backup"
 
@@ -59,9 +61,32 @@ def mark_host_workloads_ended() -> None:
     The site must not adopt a container that is still there, which writes to a folder that is no longer its volume.
     Only rows change here, because this may be a rehearsal on the machine of the original.
     """
-    node = host_node()
     release_abandoned_part_claims()
-    running = Allocation.objects.filter(node=node, status=Allocation.Status.RUNNING)
+    _record_restart(_select_running_on_host())
+
+
+def mark_vanished_jobs_ended() -> None:
+    """Do the same for the jobs with results whose containers are not on this machine. They would fail otherwise."""
+    running = _select_running_on_host()
+    jobs = running.filter(deployment__site="", spec__results__isnull=False).select_related("node__identity")
+    _record_restart(running.filter(pk__in=[job.pk for job in jobs if _has_vanished(job)]))
+
+
+def _has_vanished(job: Allocation) -> bool:
+    if not job.abilities.runs_on_engine:
+        return False  # the state of a sandbox is in the home, and not in the folder of the restore
+    try:
+        executor, execution_id = require_local_execution(job)
+        return executor.inspect(execution_id).state is ExecutionState.GONE
+    except ExecutorError:
+        return False
+
+
+def _select_running_on_host() -> QuerySet[Allocation]:
+    return Allocation.objects.filter(node=host_node(), status=Allocation.Status.RUNNING)
+
+
+def _record_restart(running: QuerySet[Allocation]) -> None:
     with suppress_wakeups():
         for key in list(running.values_list("pk", flat=True)):
             for allocation in running.filter(pk=key):

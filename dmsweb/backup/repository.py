@@ -1,10 +1,8 @@
 """Saves the site and its volumes in the repository, and deletes what the keep rules drop."""
 
 import os
-import shutil
 from collections.abc import Callable
 from datetime import timedelta
-from pathlib import Path
 
 from django.conf import settings
 from django.utils import timezone
@@ -15,7 +13,8 @@ from deployments.storage.backup.selectors import describe_skipped_volumes, list_
 from deployments.storage.backup.services import report_unsavable_volumes
 from dmsweb.backup import archive
 from dmsweb.backup.contents import UNREADABLE
-from dmsweb.backup.writer import collect_backup_files
+from dmsweb.backup.datasets import list_dataset_folders
+from dmsweb.backup.writer import BackupOptions, collect_backup_files, link_files
 from node.backup.models import BackupRun, Snapshot
 from node.backup.rules.restic_errors import FULL
 from node.backup.rules.tags import SnapshotTags
@@ -43,9 +42,8 @@ def run_repository_backup(run: BackupRun, report: Callable[[str], None]) -> tupl
     created = Snapshot.objects.filter(created_at__gte=max(run.created_at, now - long), reason=reason)
     created = created.exclude(pk__in=list(created.filter(created_at__gt=now).values_list("pk", flat=True)))
     if not created.filter(name="").exists():
-        report("saving the site")
         try:
-            problems += _save_site(restic)
+            problems += _save_site(restic, report)
         except Refusal as refusal:
             if refusal.code != FULL:
                 raise
@@ -53,7 +51,7 @@ def run_repository_backup(run: BackupRun, report: Callable[[str], None]) -> tupl
             report("deleting old backups, because a disk is full")
             restic.forget(expire_snapshots(require_backup_repository(), snapshots, now=timezone.now()))
             restic.prune()
-            problems += _save_site(restic)
+            problems += _save_site(restic, report)
             snapshots = restic.list_snapshots()
     # The volumes that stand in for a missing dump are saved after it, so an interrupted run may lack them.
     done = set(created.filter(incomplete="").values_list("volume", flat=True))
@@ -87,16 +85,22 @@ def run_repository_backup(run: BackupRun, report: Callable[[str], None]) -> tupl
     return "; ".join(summary + describe_skipped_volumes()[:5]), problems
 
 
-def _save_site(restic: Restic) -> list[str]:
-    """Save the files of `dms site backup FILE` and the uploads, each as it is, so that restic finds what it has."""
+def _save_site(restic: Restic, report: Callable[[str], None]) -> list[str]:
+    """Save what `dms site backup FILE` has, each file as it is, so that restic finds what it has already."""
+    home = settings.DMS_HOME
     with use_scratch_folder("site") as folder:
-        manifest, files = collect_backup_files(settings.DMS_HOME, folder, for_repository=True)
-        top = folder / archive.TOP
-        files = {name: top / name for name, path in files.items() if _link_or_copy(path, top / name)}
+        options = BackupOptions(for_repository=True)
+        backup = collect_backup_files(home, options, report, folder=folder, scratch=folder)
+        report("saving the site")
+        manifest, top = backup.manifest, folder / archive.TOP
+        files = link_files(backup.files, top)
         (top / archive.MANIFEST).write_bytes(
             archive.encode_manifest(manifest | {"files": archive.compute_file_checksums(files)})
         )
-        saved = restic.backup(top, SnapshotTags(read_site_did_column(), Snapshot.Reason.SCHEDULE.value))
+        # restic drops the steps upwards, so that these lie in `archive.DATASETS_TOP`.
+        datasets = [os.path.relpath(store, folder) for store in list_dataset_folders(home.root)]
+        tags = SnapshotTags(read_site_did_column(), Snapshot.Reason.SCHEDULE.value)
+        saved = restic.backup(top, tags, beside=datasets)
     record_snapshot(saved, reason=Snapshot.Reason.SCHEDULE)
     unread = [
         path
@@ -104,16 +108,4 @@ def _save_site(restic: Restic) -> list[str]:
         if omission["what"] == UNREADABLE
         for path in omission["paths"]
     ]
-    return [f"the site cannot read its file {name}" for name in (*unread, *saved.unread)]
-
-
-def _link_or_copy(source: Path, target: Path) -> bool:
-    """Give a file a second name, or copy it. False if it is gone: an upload goes when nothing needs it any more."""
-    target.parent.mkdir(parents=True, exist_ok=True)
-    try:
-        os.link(source, target)
-    except FileNotFoundError:
-        return False
-    except OSError:
-        shutil.copyfile(source, target)
-    return True
+    return backup.problems + [f"the site cannot read its file {name}" for name in (*unread, *saved.unread)]

@@ -27,7 +27,7 @@ from dmsweb.backup.contents import LOGS
 from dmsweb.backup.sources import BackupSource
 from dmsweb.home import Home
 from dmsweb.launch import control
-lazy from dmsweb.backup import access, databases, rows
+lazy from dmsweb.backup import access, databases, datasets, rows, running_jobs
 lazy from dmsweb.database.schema import migrate_if_needed
 lazy from node.actors import nonces
 lazy from node.hosts.services import forget_all_hosts
@@ -67,13 +67,13 @@ def restore_site_backup(
     try:
         progress("reading the backup")
         manifest = source.unpack(staged)
-        until_ns, access = _prepare(source, staged, home, manifest, force=force, progress=progress)
+        until_ns, access, originals = _prepare(source, staged, home, manifest, force=force, progress=progress)
         parts = sorted({*SITE_PATHS, *(name.partition("/")[0] for name in manifest["files"])} - {"work"})
         aside = _set_aside(home, parts)
         for part in parts:
             _move(staged / part, home.path(part))
         # The rest of work/ joins the volumes and workloads that the home may still have.
-        for name in manifest["files"]:
+        for name in (*originals, *manifest["files"]):
             if not home.path(name).exists():
                 _move(staged / name, home.path(name))
     except OSError as error:
@@ -112,10 +112,10 @@ def _prepare(
     *,
     force: bool,
     progress: Callable[[str], None],
-) -> tuple[int, Mapping[str, object]]:
+) -> tuple[int, Mapping[str, object], list[str]]:
     """Migrate the site in the folder `staged` to this release, and mark what it lacks.
 
-    Return until when messages must be refused, and the report on access.
+    Return until when messages must be refused, the report on access, and the paths of the datasets.
     """
     os.environ["DMS_HOME"] = str(staged)
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
@@ -143,6 +143,8 @@ def _prepare(
                 hint="the site is unchanged; try another backup, or the release that made this one",
             ) from error
         logs = manifest.get("logs", any(LOGS.match(name) for name in manifest["files"]))
+        originals = datasets.unpack_datasets(staged)
+        running_jobs.adopt_saved_checkpoints(manifest.get("checkpoints", ()))
         manifest["left_out"][:0] = rows.mark_rows_without_files((staged, home.root), logs=bool(logs))
         access_report = access.end_removed_access(replaced)
         forget_all_hosts()
@@ -150,7 +152,7 @@ def _prepare(
         until_ns = time.time_ns() + int(NUMBERS.envelope_max_ahead_s * NS)
         nonces.set_expiry_floor(until_ns)
     connections.close_all()
-    return until_ns, access_report
+    return until_ns, access_report, originals
 
 
 def _set_aside(home: Home, parts: list[str]) -> Path | None:

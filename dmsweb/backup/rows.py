@@ -1,11 +1,12 @@
-"""Rows that stand for files of the home: a backup takes those of VM images, and a restore marks those that it lacks."""
+"""Rows that stand for files of the home: a backup takes the only copies, and a restore marks what it lacks."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Sequence
 from datetime import timedelta
 from pathlib import Path
 from typing import Final
 
 from django.db import connection
+from django.db.models import Q
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
@@ -21,13 +22,17 @@ from deployments.statements.results import NOT_IN_BACKUP, LogsNotInBackup, Resul
 from deployments.storage.code.rules.retention import derive_lasting_digest
 from deployments.storage.code.uploads import list_job_upload_digests
 from deployments.storage.files.services import list_file_digests_in_use, list_rollback_file_digests
-from deployments.storage.results.retention import is_handed_over
+from deployments.storage.results.retention import (
+    build_starting_point_filter,
+    is_handed_over,
+    list_unfetched_versions,
+)
 from dmsweb.backup.contents import BackupOmission
 from node.backup.selectors import list_unfinished_backup_runs
 from node.backup.services import read_site_did_column
 from node.models import SiteStorage
 from node.pages.rules.formats import format_count
-from node.volume.person_keys import build_keeper_id, extract_owner_folder
+from node.volume.person_keys import extract_owner_folder
 from workers.storage.dataset.store import DatasetStore
 from workers.storage.files.store import BundleStore, list_store_folders
 from workers.storage.results.conversion import measure_archives
@@ -60,38 +65,51 @@ def collect_vm_image_files(home: Path) -> dict[str, Path]:
     }
 
 
-def collect_uploaded_files(home: Path) -> dict[str, Path]:
+def collect_uploaded_files(home: Path, results: Collection[str] = ()) -> dict[str, Path]:
     """Return the uploads that deployments need to run again, the code of jobs, and the first files of volumes.
 
-    Those of guests are left out: their own sites send them again. So are results, which
-    `iter_results_files` has.
+    `results` are the digests of further bundles. Those of guests are left out: they belong to other sites.
     """
-    needed = list_file_digests_in_use(with_results=False) | list_rollback_file_digests()
+    needed = {*list_file_digests_in_use(with_results=False), *list_rollback_file_digests(), *results}
     code = {digest: derive_lasting_digest(digest) for digest in list_job_upload_digests()}
-    guests = list_guest_folders()
     paths: list[Path] = []
-    for root in (
-        folder
-        for folder in list_store_folders(home)
-        if extract_owner_folder(folder.parent.name) not in guests
-    ):
-        present = {path.name for path in root.glob("bundles/*")}
+    for store in _list_own_stores(home):
+        present = set(store.list_bundle_digests())
         # Until the next cleanup has set the code of a new job apart, its upload stands in.
         bundles = present & {*needed, *(part if part in present else whole for whole, part in code.items())}
-        paths += [path for bundle in bundles for path in BundleStore(root).list_bundle_files(bundle)]
-        paths += root.glob("begun/*")
+        paths += _list_store_files(store, bundles)
     return {path.relative_to(home).as_posix(): path for path in paths}
 
 
-def iter_results_files(home: Path) -> Iterator[Path]:
-    """Yield the files of the results of ended attempts. Copies of running jobs may be replaced at any moment."""
-    if ResultsVersion._meta.db_table not in connection.introspection.table_names():
-        return  # a backup may come before the migrations
-    versions = ResultsVersion.objects.filter(is_final=True).exclude(digest="")
-    for digest, did, person in versions.values_list(
-        "digest", "allocation__owner__did", "allocation__deployment__person"
-    ):
-        yield from BundleStore.for_owner(home, build_keeper_id(did, person)).list_bundle_files(digest)
+def collect_all_bundle_files(home: Path) -> dict[str, Path]:
+    """Return all uploads and results. The rows of an older release cannot be asked which are needed."""
+    return {
+        path.relative_to(home).as_posix(): path
+        for store in _list_own_stores(home)
+        for path in _list_store_files(store, store.list_bundle_digests())
+    }
+
+
+def _list_own_stores(home: Path) -> list[BundleStore]:
+    folders = list_store_folders(home)
+    guests = list_guest_folders() if folders else ()  # the database of release 0.1 cannot tell
+    return [BundleStore(root) for root in folders if extract_owner_folder(root.parent.name) not in guests]
+
+
+def _list_store_files(store: BundleStore, bundles: Collection[str]) -> list[Path]:
+    return [
+        *(path for bundle in bundles for path in store.list_bundle_files(bundle)),
+        *store.root.glob("begun/*"),
+    ]
+
+
+def list_results_digests(*, with_downloaded: bool) -> set[str]:
+    """Return the results of the site's own jobs that nobody has downloaded, or with which a job would continue."""
+    versions = ResultsVersion.objects.filter(allocation__deployment__site="").exclude(digest="")
+    if not with_downloaded:
+        is_only_copy = Q(pk__in=list_unfetched_versions().values("pk"))
+        versions = versions.filter(is_only_copy | build_starting_point_filter())
+    return set(versions.values_list("digest", flat=True))
 
 
 def list_storage_omissions() -> list[BackupOmission]:

@@ -8,6 +8,7 @@ from typing import IO, Protocol
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from deployments.spec.formats.bundle import DATASETS_VOLUME
 from dmsweb.backup import archive
 from dmsweb.backup.archive import BackupManifest
 from dmsweb.home import Home
@@ -46,7 +47,8 @@ class FileBackupSource:
             return archive.read_backup_archive(file, staged)
 
     def complete(self, home: Home, manifest: BackupManifest, progress: Callable[[str], None]) -> None:
-        """Add nothing, because a file has no volumes."""
+        """Let the jobs continue whose containers are gone. The site adopts the others, and a file has no volumes."""
+        recovery.mark_vanished_jobs_ended()
 
 
 @dataclass(slots=True)
@@ -67,7 +69,14 @@ class RepositoryBackupSource:
         chosen = select_site_snapshot(stored_snapshots, self.wanted)
         self._opened = (restic, stored_snapshots, chosen)
         restic.restore(chosen.id, folder)
-        return archive.read_backup_folder(folder / archive.TOP, staged) | {"snapshot": chosen.id}
+        manifest = archive.read_backup_folder(folder / archive.TOP, staged)
+        top = folder.resolve() / archive.DATASETS_TOP
+        for store in top.glob(f"*/{DATASETS_VOLUME}"):
+            if store.resolve() == store:
+                target = staged / "work" / "volumes" / store.relative_to(top)
+                target.parent.mkdir(parents=True, exist_ok=True)
+                store.rename(target)
+        return manifest | {"snapshot": chosen.id}
 
     def complete(self, home: Home, manifest: BackupManifest, progress: Callable[[str], None]) -> None:
         """Restore the volumes of the host node, and let its workloads start again."""

@@ -35,18 +35,18 @@ def verify_backups(report: Callable[[str], None]) -> tuple[str, list[str]]:
             "no_backup", "the repository has no backup of the site", hint=f"{DMS} site backups now makes one"
         )
     volumes = list(_list_newest_snapshots())
-    is_small = sum(size for _, size in volumes) <= NUMBERS.backup_proof_bytes
+    site_bytes = site.size_bytes or 0
+    is_small = site_bytes + sum(size for _, size in volumes) <= NUMBERS.backup_proof_bytes
     parts = 1 if is_small else NUMBERS.backup_proof_parts
     part = require_backup_repository().proofs % parts + 1
     report("checking the repository")
     restic.check(part, parts)
     report("restoring the site")
-    _restore(restic, site)
+    with_data = site_bytes <= NUMBERS.backup_proof_bytes and _fits_on_disk(site_bytes)
+    _restore(restic, site, with_data=with_data)
     verified, total = 0, 0
     for snapshot, size in volumes:
-        # Workloads need the disk more than a proof does.
-        fits = size <= shutil.disk_usage(get_backup_work_path()).free // 2
-        if not fits or (total and total + size > NUMBERS.backup_proof_bytes):
+        if not _fits_on_disk(size) or (total and total + size > NUMBERS.backup_proof_bytes):
             continue
         report(f"restoring the volume {snapshot.name}")
         total += size
@@ -61,11 +61,17 @@ def verify_backups(report: Callable[[str], None]) -> tuple[str, list[str]]:
         else f"{verified} of {format_count(len(volumes), 'volume')}"
     )
     read = "all" if parts == 1 else f"part {part} of {parts}"
+    site_text = "the site" if with_data else "the site, without its results and datasets,"
     summary = (
-        f"restored and compared the site and {volumes_text} "
+        f"restored and compared {site_text} and {volumes_text} "
         f"({format_byte_size(total)}); read {read} of the repository"
     )
     return summary + (f"; it had {format_count(len(problems), 'fault')}" if problems else ""), problems
+
+
+def _fits_on_disk(size: int) -> bool:
+    """Workloads need the disk more than a proof does."""
+    return size <= shutil.disk_usage(get_backup_work_path()).free // 2
 
 
 def _list_newest_snapshots() -> Iterator[tuple[Snapshot, int]]:
@@ -76,10 +82,12 @@ def _list_newest_snapshots() -> Iterator[tuple[Snapshot, int]]:
             yield newest, volume.used_bytes if newest.size_bytes is None else newest.size_bytes
 
 
-def _restore(restic: Restic, snapshot: Snapshot) -> None:
+def _restore(restic: Restic, snapshot: Snapshot, *, with_data: bool = True) -> None:
     """Restore a snapshot, and compare each file with the checksums that the backup took."""
+    skip = "" if with_data else "work/volumes"
+    exclude = [f"/{archive.TOP}/{skip}", f"/{archive.DATASETS_TOP}"] if skip else []
     with use_scratch_folder("proof") as folder:
-        restic.restore(snapshot.restic_id, folder, verify=True)
+        restic.restore(snapshot.restic_id, folder, exclude=exclude, verify=True)
         if not snapshot.name:
-            archive.read_backup_folder(folder / snapshot.root)
+            archive.read_backup_folder(folder / snapshot.root, skip=skip)
     Snapshot.objects.filter(pk=snapshot.pk).update(proved_at=timezone.now())

@@ -4,8 +4,9 @@ import os
 import shutil
 import sys
 import tempfile
-from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import contextmanager, nullcontext
+from dataclasses import dataclass
 from pathlib import Path
 
 from django.utils import timezone
@@ -14,30 +15,57 @@ from capabilities.rules.atomic_files import PRIVATE, open_replacement
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import get_release_version
 from dmsweb.backup import archive, databases
-from dmsweb.backup.archive import BackupManifest
+from dmsweb.backup.archive import BackupFile, BackupManifest
 from dmsweb.backup.contents import (
+    DATASETS,
     LOGS,
     RESULTS,
     UNREADABLE,
     UPLOADS,
     VOLUMES,
+    WITHOUT_DATA,
     BackupContents,
-    ExclusionRule,
+    BackupOmission,
     scan_backup_contents,
 )
+from dmsweb.backup.datasets import collect_dataset_files
 from dmsweb.backup.rows import (
+    collect_all_bundle_files,
     collect_uploaded_files,
     collect_vm_image_files,
-    iter_results_files,
+    list_results_digests,
     list_storage_omissions,
 )
+from dmsweb.backup.running_jobs import RunningJobsBackup, save_running_jobs
 from dmsweb.database import schema
 from dmsweb.home import Home
 from node.backup.services import read_site_did_column
+from node.workers.locks import hold_file_lock
+from workers.storage.backup.access import get_backup_work_path, use_scratch_folder
+
+
+@dataclass(frozen=True, slots=True)
+class BackupOptions:
+    """The parts of a backup besides the site itself. The data is its results, datasets and uploads."""
+
+    with_data: bool = True
+    with_downloaded_results: bool = False
+    with_logs: bool = False
+    # A repository stores the volumes beside the site, and compresses by itself.
+    for_repository: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class CollectedBackup:
+    """The manifest, still without its `files`, the files by their names, and what should be there but is not."""
+
+    manifest: BackupManifest
+    files: dict[str, Path]
+    problems: list[str]
 
 
 def save_site_backup(
-    home: Home, target: Path | None, *, logs: bool, results: bool, progress: Callable[[str], None]
+    home: Home, target: Path | None, options: BackupOptions, progress: Callable[[str], None]
 ) -> BackupManifest:
     """Write a complete backup to `target` (None: standard output), or no file at all; return its manifest.
 
@@ -53,9 +81,16 @@ def save_site_backup(
     # The manifest would name this release, which could not restore the backup.
     schema.require_known_migrations()
     try:
-        with _use_temporary_folder(target.parent if target else home.path("run")) as folder:
-            adding = [rule for rule, wanted in ((LOGS, logs), (RESULTS, results)) if wanted]
-            return _save(home, target, folder, adding, progress)
+        with (
+            _use_temporary_folder(target.parent if target else home.path("run")) as folder,
+            _use_home_scratch_folder() if options.with_data else nullcontext(folder) as scratch,
+        ):
+            own = [target] if target else []
+            backup = collect_backup_files(
+                home, options, progress, folder=folder, scratch=scratch, without=own
+            )
+            datasets = collect_dataset_files(home.root) if options.with_data else {}
+            return _write(target, backup.manifest, {**backup.files, **datasets}, progress)
     except OSError as error:
         raise Refusal(
             "cannot_write",
@@ -67,32 +102,38 @@ def save_site_backup(
 
 def collect_backup_files(
     home: Home,
-    folder: Path,
+    options: BackupOptions,
+    progress: Callable[[str], None],
     *,
-    adding: Collection[ExclusionRule] = (),
+    folder: Path,
+    scratch: Path,
     without: Collection[Path] = (),
-    for_repository: bool = False,
-) -> tuple[BackupManifest, dict[str, Path]]:
-    """Return the manifest, still without its `files`, and the files by their names. Copies go into `folder`.
-
-    A repository gets the uploads, too, and stores the volumes beside the site.
-    """
-    files = {
-        f"db/{name}": path
-        for name, path in databases.dump_databases(folder, packed=not for_repository).items()
-    }
+) -> CollectedBackup:
+    """Gather all files but the datasets. Copies go into `folder`, and links into `scratch`, which is in the home."""
+    is_migrated = not schema.has_pending_migrations()
+    # This takes longest, so it comes before the moment that the databases show.
+    takes_snapshots = options.with_data and is_migrated
+    running = save_running_jobs(scratch / "running", progress) if takes_snapshots else RunningJobsBackup()
+    progress("copying the databases and the files")
+    dumps = databases.dump_databases(folder, packed=not options.for_repository)
+    files = {f"db/{name}": path for name, path in dumps.items()}
+    left_out = [BackupOmission(what=problem, paths=[]) for problem in running.problems]
+    if options.with_data:
+        bundles, omissions = (
+            _collect_bundles(home, options) if is_migrated else (collect_all_bundle_files(home.root), [])
+        )
+        # The site deletes results and uploads that are replaced meanwhile. A second name keeps their files.
+        files |= link_files(running.files | bundles, scratch / archive.TOP)
+        left_out += omissions
+    else:
+        files |= collect_vm_image_files(home.root)
+        left_out.append(WITHOUT_DATA)
+    adding = [rule for rule, wanted in ((LOGS, options.with_logs), (RESULTS, options.with_data)) if wanted]
     own = [path.resolve() for path in (folder, *without)]
     contents = scan_backup_contents(home.root.resolve(), adding=adding, without=own)
-    # The files of an image or an upload never change, so they need no copy.
-    uploads = collect_uploaded_files(home.root) if for_repository else {}
-    results = iter_results_files(home.root)
-    if RESULTS in adding:
-        # These are copied first, because a job that continues deletes its earlier version.
-        contents.files.update((path.relative_to(home.root).as_posix(), path) for path in results)
-    elif any(results):
-        contents.record_omission(RESULTS.what, UPLOADS.patterns[0])
-    files = _copy_files(contents, folder / "copies") | collect_vm_image_files(home.root) | uploads | files
-    held = (VOLUMES.what, UPLOADS.what) if for_repository else ()
+    files = _copy_files(contents, folder / "copies") | files
+    covered = {DATASETS.what, RESULTS.what, *([VOLUMES.what] if options.for_repository else [])}
+    left_out += [omission for omission in contents.left_out if omission["what"] not in covered]
     manifest: BackupManifest = {
         "format": archive.FORMAT,
         "version": get_release_version(),
@@ -100,22 +141,46 @@ def collect_backup_files(
         "did": read_site_did_column(),
         "database": databases.get_database_vendor(),
         "migrations": schema.list_applied_migrations(),
-        "logs": LOGS in adding,
-        "left_out": list_storage_omissions()
-        + [omission for omission in contents.left_out if omission["what"] not in held],
+        "logs": options.with_logs,
+        "checkpoints": running.checkpoints,
+        "left_out": list_storage_omissions() + left_out,
     }
-    return manifest, files
+    return CollectedBackup(manifest, files, running.problems)
 
 
-def _save(
-    home: Home,
+def _collect_bundles(home: Home, options: BackupOptions) -> tuple[dict[str, Path], list[BackupOmission]]:
+    """Return the files of uploads and results, and whether downloaded results are left out."""
+    results = list_results_digests(with_downloaded=options.with_downloaded_results)
+    files = collect_uploaded_files(home.root, results)
+    if list_results_digests(with_downloaded=True) <= results:
+        return files, []
+    return files, [BackupOmission(what=RESULTS.what, paths=list(UPLOADS.patterns))]
+
+
+def link_files(files: Mapping[str, Path], top: Path) -> dict[str, Path]:
+    """Give files a second name below `top`, or copy them there, and return those. One that is gone is left out."""
+    linked = {}
+    for name, source in files.items():
+        target = top / name
+        target.parent.mkdir(parents=True, exist_ok=True)
+        try:
+            os.link(source, target)
+        except FileNotFoundError:
+            continue
+        except FileExistsError:
+            pass
+        except OSError:
+            shutil.copyfile(source, target)
+        linked[name] = target
+    return linked
+
+
+def _write(
     target: Path | None,
-    folder: Path,
-    adding: list[ExclusionRule],
+    manifest: BackupManifest,
+    files: Mapping[str, BackupFile],
     progress: Callable[[str], None],
 ) -> BackupManifest:
-    progress("copying the databases and the files")
-    manifest, files = collect_backup_files(home, folder, adding=adding, without=[target] if target else [])
     manifest["files"] = archive.compute_file_checksums(files)
     progress("writing the backup")
     if target is None:
@@ -156,3 +221,10 @@ def _use_temporary_folder(where: Path) -> Iterator[Path]:
     """Yield a private folder beside the target. The copies are as large as the backup, and /tmp may be in memory."""
     with tempfile.TemporaryDirectory(prefix=".dms-backup-", dir=where) as name:
         yield Path(name)
+
+
+@contextmanager
+def _use_home_scratch_folder() -> Iterator[Path]:
+    """Yield a folder on the disk of the stores, where links to their files take no space."""
+    with hold_file_lock(get_backup_work_path("file.lock")), use_scratch_folder("file") as folder:
+        yield folder

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import tarfile
 import threading
+from contextlib import closing
 from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any
@@ -18,6 +19,7 @@ from dmsweb.backup import archive
 from dmsweb.home import Home
 from dmsweb.setup.certificate import ensure_certificate
 from dmsweb.site.behaviors import SET
+from tests.support.engine import connect_to_engine
 from tests.support.envelopes import Signer, make_rest_client
 from tests.support.live.operations import (
     IMAGE,
@@ -202,6 +204,49 @@ def check_missing_volume_is_refused_until_its_files_return(site: Site) -> None:
     shutil.copytree(saved, site.home / "work" / "volumes" / saved.parent.name / "rows")
     wait_for(lambda: not is_missing(), what="the files to be found")
     assert site.cli(*run, "ls", "/data").stdout == "rows\n"
+
+
+@pytest.mark.parametrize("medium", ["file", "repository"])
+def test_restored_site_has_results_checkpoints_and_datasets(tmp_path: Path, medium: str) -> None:
+    require("docker")
+    require("restic")
+    backup, key = tmp_path / medium, tmp_path / "key.txt"
+
+    def run(name: str, script: str, *options: str) -> str:
+        arguments = ("--json", "--detach", "--name", name, "--cpu", "0.1", *options)
+        return str(json.loads(site.cli("run", *arguments, IMAGE, "--", "sh", "-c", script).stdout)["id"])
+
+    def read_log_when_done(deployment: str) -> str:
+        wait_for_status(site, deployment, "Completed")
+        return site.cli("logs", deployment).stdout
+
+    with running_site() as site:
+        onboard_when_free(site)
+        script = "mkdir /out; echo weights > /out/model.pt; echo scan > /data/a; ln -s a /data/b"
+        read_log_when_done(run("done", script, "--results", "/out", "-v", "scans:/data"))
+        site.cli("volumes", "publish", "scans", "--wait")
+        site.cli("volumes", "delete", "scans", "--yes")
+        script = "cat /out/step && exit; mkdir /out; echo step 7 > /out/step; echo saved; sleep 600"
+        training = run("training", script, "--results", "/out")
+        wait_for_status(site, training, "Running")
+        wait_for(lambda: "saved" in site.cli("logs", training).stdout, what="the checkpoint")
+        if medium == "file":
+            site.cli("backup", str(backup))
+        else:
+            key.write_text(site.json("backups", "set", str(backup))["Password"])
+            assert site.json("backups", "now", timeout_s=120)["Faults"] == []
+            assert site.json("backups", "prove", timeout_s=120)["Faults"] == []
+        lose(site)
+        with closing(connect_to_engine()) as engine:
+            for container in list_containers(training):
+                engine.containers.get(container).remove(force=True)
+
+        site.cli("restore", str(backup), *(["--key-file", str(key)] if key.exists() else []))
+        site.up()
+        site.cli("cp", "done:/out/model.pt", str(tmp_path / "model.pt"))
+        assert (tmp_path / "model.pt").read_text() == "weights\n"
+        assert read_log_when_done(run("reader", "cat /data/b", "--dataset", "scans:/data")) == "scan\n"
+        assert "step 7" in read_log_when_done(training)
 
 
 def test_format_1_backup_restores_and_marks_its_vm_images_as_failed(tmp_path: Path) -> None:

@@ -22,7 +22,7 @@ from dmsweb.cli.launch.backups import (
 )
 from node.backup.rules.location import RepositoryLocation
 from node.machine.rules.quantities import format_mebibytes
-lazy from dmsweb.backup.writer import save_site_backup
+lazy from dmsweb.backup.writer import BackupOptions, save_site_backup
 lazy from workers.storage.backup.restic import Restic
 
 STREAM = "-"
@@ -38,9 +38,10 @@ PATHS_SHOWN = 10
 )
 @click.argument("file", metavar="FILE")
 @click.option("--logs", is_flag=True, help="Include the stored logs of allocations.")
-@click.option("--results", is_flag=True, help="Include the results that allocations have left.")
+@click.option("--results", is_flag=True, help="Also include the results that were downloaded.")
+@click.option("--no-data", is_flag=True, help="Leave out all results, checkpoints, datasets and uploads.")
 @click.option("--overwrite", is_flag=True, help="Replace FILE if it exists.")
-def backup(session: Session, file: str, logs: bool, results: bool, overwrite: bool) -> None:
+def backup(session: Session, file: str, logs: bool, results: bool, no_data: bool, overwrite: bool) -> None:
     """Write the home to one private file, verify it by reading it back, and list what it leaves out."""
     target = None if file == STREAM else Path(file).absolute()
     if target is not None and target.exists() and not target.is_file():
@@ -55,8 +56,11 @@ def backup(session: Session, file: str, logs: bool, results: bool, overwrite: bo
         )
     if target is None and session.json:
         raise click.UsageError("with --json the backup cannot go to standard output; give a FILE")
+    if results and no_data:
+        raise click.UsageError("--no-data leaves out the results that --results adds; give only one of them")
     set_up_django_for_site(session)
-    manifest = save_site_backup(session.home, target, logs=logs, results=results, progress=session.output.log)
+    options = BackupOptions(with_data=not no_data, with_downloaded_results=results, with_logs=logs)
+    manifest = save_site_backup(session.home, target, options, session.output.log)
     if target is None:
         for line in _describe_exclusions(manifest["left_out"]):
             session.output.log(line)

@@ -104,8 +104,8 @@ class Restic:
     ) -> SavedSnapshot:
         """Save a folder as /NAME, so that its own owner and mode are kept. Links are not followed.
 
-        `beside` names more things in the folder above. restic does not read again what has not changed since `parent`,
-        which by default is the last snapshot of the same paths.
+        `beside` names more things, from the folder above. restic does not read again what has not changed since
+        `parent`, which by default is the last snapshot of the same paths.
         """
         options = [
             *(f"--tag={word}" for word in tags.to_restic_tags()),
@@ -155,13 +155,20 @@ class Restic:
         return self._stream_output("dump", "--", snapshot, path)
 
     def restore(
-        self, snapshot: str, target: Path, *, include: Sequence[str] = (), verify: bool = False
+        self,
+        snapshot: str,
+        target: Path,
+        *,
+        include: Sequence[str] = (),
+        exclude: Sequence[str] = (),
+        verify: bool = False,
     ) -> None:
         """Write the files of a snapshot to `target`/ROOT. Only root restores their owners.
 
-        `include` has restic's patterns. With `verify`, restic reads the files again and compares their checksums.
+        `include` or `exclude` has restic's patterns. With `verify`, restic reads the files again and checks them.
         """
         options = [f"--include={pattern}" for pattern in include] + ["--verify"] * verify
+        options += [f"--exclude={pattern}" for pattern in exclude]
         options += ["--sparse"] * can_restore_sparse_files()
         self._run("restore", f"--target={target}", *options, "--", snapshot)
 

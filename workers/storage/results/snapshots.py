@@ -37,7 +37,7 @@ from deployments.storage.results.copies import (
 )
 from deployments.storage.results.versions import list_job_versions
 from node.wake import enqueue_now, format_node_queue
-from node.workers.stopping import raise_if_stopping
+from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
 from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.storage.browse.scanner import ScanRequest, compute_signature
 from workers.storage.files.store import BundleStore, MissingChunkError, open_atomic_file
@@ -58,6 +58,7 @@ from workers.streams.terminals import require_local_execution
 logger = logging.getLogger(__name__)
 TAKE_SNAPSHOT: Final = "workers.tasks.streams.take_snapshot"
 REQUESTED, OUTCOME, SNAPSHOT = "requested", "outcome.json", "snapshot.json"
+RESCAN_S: Final = 3.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,6 +126,20 @@ def take_requested_snapshot(allocation_id: str) -> None:
     BundleStore(folder).clean({newest.digest}, older_s=0)
     schedule_volume_measurement(allocation.node, folder)
     _write_state(folder / OUTCOME, SnapshotOutcome(round_id, response, has_offered or bool(response.bundle)))
+
+
+def take_single_snapshot(allocation: Allocation, store: ResultsStore) -> SnapshotResponse:
+    """Take a snapshot into an empty store. No later one makes up for a file that is being saved, so wait for it."""
+    deadline = time.monotonic() + NUMBERS.results_save_s
+    while True:
+        is_patient = time.monotonic() < deadline
+        response = _take_snapshot(allocation, store, has_offered=is_patient)
+        has_results = (store.root / SNAPSHOT).exists()
+        if response.bundle or not has_results:
+            return response
+        if not is_patient:
+            raise Refusal("no_snapshot", "it was always in the middle of saving a file", status=409)
+        sleep_unless_stopping(RESCAN_S)
 
 
 def _take_snapshot(allocation: Allocation, store: ResultsStore, *, has_offered: bool) -> SnapshotResponse:

@@ -40,7 +40,7 @@ from deployments.storage.results.retention import prune_results_copies
 from deployments.storage.results.versions import record_results
 from deployments.storage.volume.disk_limits import DiskLimit
 from deployments.storage.volume.selectors import list_allocations_with_uploads
-from dmsweb.backup.rows import collect_uploaded_files, mark_rows_without_files
+from dmsweb.backup.rows import list_results_digests, mark_rows_without_files
 from dmsweb.sockets.urls import peer_site_urlpatterns
 from node.actors.dispatch import get_behavior, run_and_audit_handler
 from node.actors.registry import Call
@@ -324,10 +324,10 @@ def test_final_results_of_a_finished_job_replace_its_copies(job):
     assert ResultsVersion.objects.get().is_final
 
 
-def test_backup_leaves_copies_out_and_a_restore_forgets_them(job, tmp_path):
+def test_backup_takes_a_copy_and_a_restore_without_its_files_forgets_it(job, tmp_path):
     run_round(job)
     home = settings.DMS_HOME.root
-    assert not any(path.is_relative_to(job.store.root) for path in collect_uploaded_files(home).values())
+    assert list_results_digests(with_downloaded=False) == {ResultsVersion.objects.get().digest}
     for restored_home, is_kept in ((home, True), (tmp_path / "restored", False)):
         mark_rows_without_files([restored_home], logs=True)
         assert ResultsVersion.objects.exists() == is_kept
