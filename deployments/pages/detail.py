@@ -59,7 +59,6 @@ from deployments.storage.results.copies import find_offline_results
 from deployments.storage.results.retention import describe_unfetched_results
 from deployments.storage.secret.reveal import GeneratedSecretRow, GeneratedSecrets
 from node.capability.rules.money import HourlyTotal
-from node.machine.rules.executors import get_abilities
 from node.machine.services.kept_containers import build_kept_size_expression
 from node.models import KeptContainer
 from node.pages.rules.formats import format_count, format_time_span
@@ -438,13 +437,10 @@ class DeploymentPage:
         """Whether the deployment has not run yet, so that stopping it is called cancelling."""
         return self.deployment.status in LAUNCH and not self.deployment.launched
 
-    @property
+    @cached_property
     def disk_loss(self) -> str:
         """The sentence that names the virtual machines whose disks a stop deletes; empty if there are none."""
-        if not any(get_abilities(allocation.executor).boots_guest for allocation in self.allocations):
-            return ""
-        wanted = load_version_allocations(self.deployment.version_id).values()
-        names = [allocation.spec.name for allocation in wanted if loses_disks_on_stop(allocation.spec)]
+        names = [allocation.name for allocation in self.allocations if loses_disks_on_stop(allocation)]
         return f"The disks of {', '.join(names)} are deleted when they stop or restart." if names else ""
 
     @property

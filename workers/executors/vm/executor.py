@@ -22,7 +22,7 @@ from workers.executors.order import ExecutionRequest, UnnamedVolumeFactory
 from workers.executors.vm import image
 from workers.executors.vm.agent import AgentCommand, GuestAgent
 from workers.executors.vm.console import SerialConsole
-from workers.executors.vm.disks import validate_disk_images
+from workers.executors.vm.disks import add_disk_volume, validate_disk_images
 from workers.executors.vm.firmware import find_uefi_firmware
 from workers.executors.vm.forwarder import Forwarders
 from workers.executors.vm.guest import build_vm_container_request
@@ -58,6 +58,7 @@ class VmExecutor(DockerExecutor):
 
     def start(self, request: ExecutionRequest) -> Execution:
         """Start the guest, or adopt it when it exists."""
+        request = add_disk_volume(request)
         # The engine cannot fill new volumes of a container with a read-only system.
         request = replace(request, mounts=tuple(replace(mount, new=False) for mount in request.mounts))
         started = super().start(build_vm_container_request(request, kvm_group=self._kvm_group))
@@ -133,7 +134,7 @@ class VmExecutor(DockerExecutor):
     def rescue_volumes(
         self, execution_id: str, unnamed: UnnamedVolumeFactory, alive: Callable[[], None]
     ) -> None:
-        """Do nothing: a guest's disk goes with its attempt, unless the ensemble mounts a volume for it."""
+        """Do nothing: disks that are in no volume only hold the changes to an image outside the container."""
 
     def _detect_failed_start(self, execution: Execution, document: Container, last_error: str) -> Execution:
         """Return `start_failed` with the reason that `start-guest` gives when it cannot make a disk."""

@@ -19,7 +19,7 @@ from workers.executors.process.executor import PROBES, ProcessExecutor
 from workers.executors.process.state import hash_node_did
 from workers.executors.vm import image
 from workers.executors.vm.agent import AgentCommand, GuestAgent
-from workers.executors.vm.disks import validate_disk_images
+from workers.executors.vm.disks import add_disk_volume, validate_disk_images
 from workers.executors.vm.firmware import find_uefi_firmware
 from workers.executors.vm.guest import (
     build_cloud_init_seed,
@@ -77,7 +77,7 @@ class SandboxedVmExecutor(ProcessExecutor):
 
     def start(self, request: ExecutionRequest) -> Execution:
         """Start the guest, or adopt it when it exists."""
-        return super().start(_build_sandbox_request(request))
+        return super().start(_build_sandbox_request(add_disk_volume(request)))
 
     def open_terminal(self, execution_id: str, command: ExecCommand) -> Terminal:
         """Run a command through the guest agent."""

@@ -11,6 +11,7 @@ from capabilities.services import ensure_user_identity
 from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
+from deployments.storage.volume.unnamed import claim_unnamed_volumes
 from dmsweb.accounts.services import create_user
 from dmsweb.client.files.scan import scan_into_bundle
 from node.actors.invocation import invoke
@@ -121,7 +122,7 @@ def test_named_vm_image_is_available_to_all_users(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("verb", ["deployment/shutdown", "allocation/stop", "allocation/restart"])
-@pytest.mark.parametrize("volume", ["disk:/data", "disk:/guest"])
+@pytest.mark.parametrize("volume", ["disk:/data", "disk:/guest", "unnamed"])
 def test_stop_asks_before_it_deletes_a_disk(db: None, client, monkeypatch, verb: str, volume: str) -> None:
     monkeypatch.setattr(OUTSIDE, "probe", None)
     node = factories.make_node()
@@ -129,14 +130,18 @@ def test_stop_asks_before_it_deletes_a_disk(db: None, client, monkeypatch, verb:
     node.save(update_fields=["executors"])
     client.force_login(user := create_user("alice"))
     execution = {"type": "vm", "image": "/k/disk.raw"}
-    server = factories.make_allocation("service", executor="vm", execution=execution, volumes=[volume])
+    server = factories.make_allocation(
+        "service", executor="vm", execution=execution, volumes=[volume] * (volume != "unnamed")
+    )
     deployment = factories.submit_ensemble(
         node, ensure_user_identity(user), factories.make_ensemble({"server": server})
     )
     deployment_advance(deployment.pk)
+    if volume == "unnamed":
+        claim_unnamed_volumes(deployment.allocations.get(), ["/guest/disks-0a"], str)
     factories.started(deployment.allocations.get())
     deployment_advance(deployment.pk)
-    loses_disk = volume != "disk:/guest"
+    loses_disk = volume == "disk:/data"
     page = client.get(f"/deployments/{deployment.pk}/").text
     assert page.count("disks of server are deleted") == (2 if loses_disk else 0)  # in both dialogs
 
