@@ -56,7 +56,7 @@ class VolumeRestored(Statement):
 
     def describe(self) -> str:
         backup = describe_backup_age(self.backup_at, self.restored_at)
-        incomplete = " and has no dump of the latest writes" if self.lacks_dump else ""
+        incomplete = " and incomplete" if self.lacks_dump else ""
         return (
             f"the volume {self.volume} is back on {self.machine} from {backup}{incomplete}; "
             f"the one on {self.lost_machine} is kept as {self.kept_as}"

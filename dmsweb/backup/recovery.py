@@ -120,6 +120,8 @@ def restore_host_volumes(
         else:
             progress(f"restoring the volume {volume.name}")
             state, detail = "restored", f"as of {snapshot.created_at:%Y-%m-%d %H:%M} UTC"
+            if snapshot.incomplete:
+                detail += f", incomplete: {snapshot.incomplete}"
             try:
                 folder.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
                 restore_snapshot_to_folder(restic, snapshot, folder)

@@ -71,8 +71,8 @@ def run_repository_backup(run: BackupRun, report: Callable[[str], None]) -> tupl
         f"saved the site and {saved} ({format_byte_size(size)}); the repository got {format_byte_size(added)}"
     ]
     summary += [f"{format_count(failed, 'volume')} could not be saved"] * bool(failed)
-    if incomplete := sum(1 for row in rows if row.incomplete):
-        summary.append(f"incomplete, without a current dump: {format_count(incomplete, 'volume')}")
+    if incomplete := [f"{row.name} of {row.owner}" for row in rows if row.incomplete]:
+        summary.append(f"{format_count(len(incomplete), 'volume')} incomplete, such as {incomplete[0]}")
     if dropped := expire_snapshots(require_backup_repository(), snapshots, now=timezone.now()):
         report("deleting old backups")
         try:

@@ -12,6 +12,7 @@ from capabilities.models import Identity
 from node.backup.models import BackupRepository, Snapshot
 from node.backup.rules.keep_policy import KeepPolicy, select_snapshots_to_keep
 from node.backup.rules.snapshots import ListedSnapshot
+from node.backup.rules.tags import CHANGED, CHANGED_WHILE_READ
 from node.backup.services import read_site_did_column
 from node.models import Node, Volume
 from node.periodic.rules import parse_time_zone
@@ -46,7 +47,9 @@ def sync_snapshot_rows(snapshots: Sequence[ListedSnapshot], *, listed_at: dateti
 def _build_snapshot_row(stored: ListedSnapshot) -> Snapshot:
     tags = stored.tags
     row = Snapshot(restic_id=stored.id, root=stored.root, reason=tags.reason, created_at=stored.at)
-    if tags.incomplete:
+    if tags.incomplete == CHANGED:
+        row.incomplete = CHANGED_WHILE_READ
+    elif tags.incomplete:
         row.incomplete = "the backup command of its service has made no dump of the latest writes"
     if tags.name:
         row.folder, row.name = tags.folder, tags.name

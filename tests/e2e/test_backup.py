@@ -33,7 +33,7 @@ from tests.support.live.operations import (
 from tests.support.require import ROOT, require
 from tests.support.services import run_postgres, wait_for
 from tests.support.site import Site, running_site
-from workers.storage.files.store import BundleStore, list_store_folders
+from workers.storage.files.store import BundleStore
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -169,10 +169,10 @@ def test_backup_includes_every_file_of_the_home_or_lists_it_as_left_out(tmp_path
         assert site.json("restore", str(file))["left_out"] == answer["left_out"]
         for name in held - {archive.MANIFEST} - {name for name in held if name.startswith("db/")}:
             assert (site.home / name).read_bytes() == (site.home.with_name("lost") / name).read_bytes()
-        (store,) = list_store_folders(site.home)
-        (bundle,) = (store / "bundles").iterdir()
-        (entry,) = BundleStore(store).read_entries(bundle.name)
-        assert b"".join(BundleStore(store).content(entry)) == (tmp_path / "disk.raw").read_bytes()
+        store = BundleStore.for_owner(site.home, answer["did"])
+        (bundle,) = store.list_bundle_digests()
+        (entry,) = store.read_entries(bundle)
+        assert b"".join(store.content(entry)) == (tmp_path / "disk.raw").read_bytes()
         site.up()
         assert image_states(site) == ["here"]
         for verb in (("logs", ran), ("cp", f"{ran}/main:/out", str(tmp_path / "back"))):

@@ -18,7 +18,7 @@ class VolumeBackupState(Message):
     left_out_by: str = Field(alias="LeftOutBy", description="Its owner or a service, if one leaves it out.")
     impossible: str = Field(alias="Impossible", description="Why it can have no backup.")
     newest: int | None = Field(None, alias="Newest", description="The number of its newest backup.")
-    incomplete: str | None = Field(None, alias="Incomplete", description="Why that one has no current dump.")
+    incomplete: str | None = Field(None, alias="Incomplete", description="Why that one is incomplete.")
 
 
 class VolumeBackupStates(Message):
@@ -59,7 +59,7 @@ class VolumeBackupItem(Message):
     reason: str = Field(alias="Reason", description="schedule, request or change.")
     size_bytes: int | None = Field(None, alias="SizeBytes")
     created_at: str = Field(alias="CreatedAt")
-    incomplete: str | None = Field(None, alias="Incomplete", description="Why it has no current dump.")
+    incomplete: str | None = Field(None, alias="Incomplete", description="Why it is incomplete.")
 
 
 class VolumeBackupsResponse(Message):

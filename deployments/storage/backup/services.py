@@ -79,19 +79,29 @@ def _notify_owner(volume: Volume, error: str) -> None:
     mark_causes_resolved_except(Kind.FAILED, keys=lasting, prefix=prefix)
 
 
-def report_completeness(volume: Volume, snapshot: Snapshot) -> None:
+def report_completeness(volume: Volume, snapshot: Snapshot, *, lacks_dump: bool) -> None:
     """Tell the owner of an incomplete backup, once until the volume has had a complete one."""
     key = f"incomplete-backup:{volume.pk}"
     if not snapshot.incomplete:
         mark_cause_resolved(Kind.FAILED, key=key)
         return
+    command = f"`{DMS} volumes backup {volume.name}`"
+    if lacks_dump:
+        advice = (
+            "Until it has, backups also take the volumes in its `leave_out`. "
+            f"For a dump, run {command} while the service runs."
+        )
+    else:
+        advice = (
+            f"For a consistent backup, stop what writes to it and run {command}. "
+            "A container with `backup: {pause: true}` is paused for each backup."
+        )
     notify_person(
         volume.owner,
         Kind.FAILED,
         key=key,
         title=f"The backup of the volume {volume.name} is incomplete",
-        text=f"{snapshot.incomplete}. Until it has, backups also take the volumes in its `leave_out`. "
-        f"For a dump, run `{DMS} volumes backup {volume.name}` while the service runs.",
+        text=f"{snapshot.incomplete}. {advice}",
         path=f"/volumes/{volume.pk}/backups/",
     )
 

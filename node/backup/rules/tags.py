@@ -1,10 +1,15 @@
 """The tags of a snapshot. They say all that its row says, so a restored site learns the rows from the repository."""
 
 from collections.abc import Iterable
-from dataclasses import asdict, dataclass, fields
-from typing import Self
+from dataclasses import asdict, dataclass, fields, replace
+from typing import Final, Self
 
 from capabilities.rules.variables import parse_variables
+
+CHANGED: Final = "changed"
+CHANGED_WHILE_READ: Final = (
+    "its files changed while they were read, so they may be half written or not fit together"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,6 +23,10 @@ class SnapshotTags:
     name: str = ""
     owner: str = ""
     incomplete: str = ""
+
+    def mark_as_changed(self) -> Self:
+        """Return the tags for a volume that was written to while it was read. A missing dump weighs more."""
+        return replace(self, incomplete=self.incomplete or CHANGED)
 
     def to_restic_tags(self) -> list[str]:
         """Return the tags as restic takes them."""

@@ -24,6 +24,7 @@ from dmsweb.backup.repository import run_repository_backup
 from node.backup.models import BackupRun, Snapshot
 from node.backup.rules.tags import SnapshotTags
 from node.backup.services import read_site_did_column, record_snapshot
+from node.backup.snapshots import sync_snapshot_rows
 from node.models import Volume
 from node.notice.models import Notice
 from tests.support import trees
@@ -35,8 +36,9 @@ from tests.support.require import require
 from tests.support.trees import MIB, describe_folder
 from workers.executors.docker.engine import build_unreachable_error
 from workers.storage.backup.access import get_backup_work_path, open_site_repository
+from workers.storage.backup.restic import Restic
 from workers.storage.backup.volumes import owners, snapshots
-from workers.storage.backup.volumes.mirror import trim_mirrors
+from workers.storage.backup.volumes.mirror import Mirror, trim_mirrors
 from workers.storage.backup.volumes.mount_view import build_mount_view_command, can_create_mount_view
 from workers.storage.backup.volumes.restore import delete_fetched_snapshots, restore_snapshot_to_folder
 from workers.storage.backup.volumes.snapshots import back_up_volumes, run_requested_backups
@@ -354,3 +356,31 @@ def test_lowering_retention_frees_a_full_repository(site: VolumeSite, tmp_path: 
         )  # it is in memory
         assert run_repository_backup(BackupRun.objects.create(kind="backup"), lambda step: None)[1] == []
         assert len(open_site_repository().list_snapshots()) == 1
+
+
+@pytest.mark.parametrize("is_direct", [True, False])
+@pytest.mark.parametrize("writes", [1, 100])
+def test_volume_that_keeps_changing_during_its_backup_is_reported(
+    site: VolumeSite, monkeypatch: pytest.MonkeyPatch, is_direct: bool, writes: int
+) -> None:
+    if is_direct and not (owners.is_root() and can_create_mount_view()):
+        pytest.skip("only root reads volumes directly")
+    monkeypatch.setattr(snapshots, "can_create_mount_view", lambda: is_direct)
+    site.volume("data")
+    reader, method = (Restic, "backup") if is_direct else (Mirror, "update")
+    read, steps = getattr(reader, method), iter(range(writes))
+
+    def read_and_write(*arguments, **options):
+        outcome = read(*arguments, **options)
+        if (step := next(steps, None)) is not None:
+            (site.folder("data") / "notes").write_text(f"step {step}")
+        return outcome
+
+    monkeypatch.setattr(reader, method, read_and_write)
+    saved(site, "data")
+    is_reported = writes > 1
+    assert ("changed while" in site.ask("info/backup", Name="data").get("Incomplete", "")) == is_reported
+    assert Notice.objects.filter(to=site.alice, title__contains="incomplete").exists() == is_reported
+    Snapshot.objects.all().delete()
+    sync_snapshot_rows(open_site_repository().list_snapshots(), listed_at=timezone.now())
+    assert ("changed while" in Snapshot.objects.get().incomplete) == is_reported

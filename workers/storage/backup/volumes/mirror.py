@@ -34,7 +34,7 @@ LOCK_RETRY_S: Final = 0.2
 
 
 class Mirror:
-    """The connection from a volume to its mirror. restic saves `folder`."""
+    """The connection from a volume to its mirror. restic saves `folder`, which shows one moment if `is_consistent`."""
 
     def __init__(self, volume: Volume, ends: EndpointGroup, stack: ExitStack) -> None:
         place = _get_mirror_path(volume.pk)
@@ -57,7 +57,7 @@ class Mirror:
         self._pass_record = EqualFilesCache(
             place / "known", self._source.hello.boot + self._target.hello.boot
         )
-        self._unsteady = False
+        self._unsteady = self.is_consistent = False
 
     def update(self, *, last: bool) -> None:
         """Make the mirror equal to the volume."""
@@ -69,9 +69,10 @@ class Mirror:
             tally = copy_pass.run(last=last, flush=not last)
         self._unsteady = tally.unsteady
 
-    def is_steady(self) -> bool:
-        """Say whether nothing in the volume has changed since the last update began."""
-        return not self._unsteady and verify_pass(self._source, self._target)[0]
+    def check_consistency(self) -> bool:
+        """Find out whether nothing in the volume has changed since the last update began."""
+        self.is_consistent = not self._unsteady and verify_pass(self._source, self._target)[0]
+        return self.is_consistent
 
 
 def compute_backup_space() -> SpaceLimit:

@@ -1,6 +1,8 @@
 """Saves volumes: runs the commands of their services, pauses those that ask for it, and hands the files to restic."""
 
+import hashlib
 import logging
+import os
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -28,6 +30,8 @@ from deployments.storage.backup.dumps import (
 from deployments.storage.backup.selectors import VolumeWriter, explain_backup_blocker, list_volume_writers
 from deployments.storage.backup.services import record_backup_outcome, report_completeness
 from node.backup.models import Snapshot
+from node.backup.rules.snapshots import SavedSnapshot
+from node.backup.rules.tags import CHANGED_WHILE_READ, SnapshotTags
 from node.backup.services import build_volume_snapshot_tags, record_snapshot
 from node.models import Volume
 from node.selectors import local_node
@@ -35,6 +39,7 @@ from node.volume.services import rename_pending_volume_folders
 from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
 from workers.executors.base import Cause, ExecutorError
 from workers.storage.backup.access import open_site_repository
+from workers.storage.backup.restic import Restic
 from workers.storage.backup.volumes import owners
 from workers.storage.backup.volumes.dumps import find_running_writers, make_dumps
 from workers.storage.backup.volumes.mirror import Mirror, delete_mirror, lock_volume_backup, trim_mirrors
@@ -42,6 +47,7 @@ from workers.storage.backup.volumes.mount_view import build_mount_view_command, 
 from workers.storage.backup.volumes.timed_command import TimedCommand
 from workers.storage.browse.tree import FileOperationError
 from workers.storage.transfer.endpoint_group import EndpointGroup
+from workers.storage.transfer.listing import list_volume_entries, split_volume_path
 from workers.storage.volume.folders import get_volume_folder, set_volume_folder_aside
 from workers.streams.terminals import AllocationTerminals
 
@@ -97,7 +103,7 @@ def _save_group_under_lock(
         outcomes = _save_group(list(rows.select_related("node", "owner")), reason, instead_of)
         for outcome in outcomes:
             if outcome.snapshot and not instead_of:
-                report_completeness(outcome.volume, outcome.snapshot)
+                report_completeness(outcome.volume, outcome.snapshot, lacks_dump=bool(outcome.missing_dumps))
             record_backup_outcome(
                 outcome.volume, requested_at=requested_at.get(outcome.volume.pk), error=outcome.fault
             )
@@ -128,7 +134,7 @@ def _save_group(
         open_site_repository()
         missing_dumps = instead_of or make_dumps(group)
         pauses = any(writer.wishes.pause for volume in group for writer in list_volume_writers(volume))
-        folders = _update_mirrors_patiently(
+        mirrors = _update_mirrors_patiently(
             group if pauses else [volume for volume in group if not _can_read_directly(volume)]
         )
     except Exception as error:  # whatever one machine answers, the other volumes get their backups
@@ -139,7 +145,7 @@ def _save_group(
             delete_mirror(volume)
         return refused + [VolumeBackupOutcome(volume, fault=str(error)) for volume in group]
     return refused + [
-        _create_snapshot(volume, folders.get(volume.pk), reason, missing_dumps) for volume in group
+        _create_snapshot(volume, mirrors.get(volume.pk), reason, missing_dumps) for volume in group
     ]
 
 
@@ -147,7 +153,7 @@ def _can_read_directly(volume: Volume) -> bool:
     return volume.node_id == local_node().pk and owners.is_root() and can_create_mount_view()
 
 
-def _update_mirrors_patiently(group: Sequence[Volume]) -> dict[int, Path]:
+def _update_mirrors_patiently(group: Sequence[Volume]) -> dict[int, Mirror]:
     """Update mirrors, and try again for a while if a machine is busy. One late answer must not cost a day's backup."""
     deadline = None
     while True:
@@ -162,8 +168,8 @@ def _update_mirrors_patiently(group: Sequence[Volume]) -> dict[int, Path]:
         sleep_unless_stopping(BUSY_RETRY_S)
 
 
-def _update_mirrors(group: Sequence[Volume]) -> dict[int, Path]:
-    """Bring the mirrors of volumes up to date, and return their folders by the ids of the volumes."""
+def _update_mirrors(group: Sequence[Volume]) -> dict[int, Mirror]:
+    """Bring the mirrors of volumes up to date, and return them by the ids of the volumes."""
     deadline = time.monotonic() + NUMBERS.backup_step_s
 
     def require_time_left() -> None:
@@ -179,7 +185,19 @@ def _update_mirrors(group: Sequence[Volume]) -> dict[int, Path]:
             mirror.update(last=False)
         if any(writer.wishes.pause for volume in group for writer in list_volume_writers(volume)):
             _make_mirrors_consistent(group, list(mirrors.values()), ends)
-    return {key: mirror.folder for key, mirror in mirrors.items()}
+        else:
+            for mirror in mirrors.values():
+                _catch_up(mirror)
+    return mirrors
+
+
+def _catch_up(mirror: Mirror) -> None:
+    """Repeat the update of a volume that nothing pauses. Each is shorter, so one may fit between two writes."""
+    for _ in range(TRIES - 1):
+        if mirror.check_consistency():
+            return
+        mirror.update(last=False)
+    mirror.check_consistency()
 
 
 def _make_mirrors_consistent(group: Sequence[Volume], mirrors: Sequence[Mirror], ends: EndpointGroup) -> None:
@@ -191,10 +209,9 @@ def _make_mirrors_consistent(group: Sequence[Volume], mirrors: Sequence[Mirror],
         with _pause_writers([writer for writer in writers if writer.wishes.pause], ends):
             for mirror in mirrors:
                 mirror.update(last=True)
+            verdicts = [mirror.check_consistency() for mirror in mirrors]
             # A service that has asked for no pause may write on. One that has just started must not.
-            if not all(writer.wishes.pause for writer in writers) or all(
-                updated.is_steady() for updated in mirrors
-            ):
+            if all(verdicts) or not all(writer.wishes.pause for writer in writers):
                 return
     raise FileOperationError("unsteady", "something wrote to the volume although its service was paused")
 
@@ -225,32 +242,74 @@ def _pause_writers(writers: Sequence[VolumeWriter], ends: EndpointGroup) -> Iter
 
 
 def _create_snapshot(
-    volume: Volume, mirror: Path | None, reason: str, missing_dumps: Sequence[VolumeWriter]
+    volume: Volume, mirror: Mirror | None, reason: str, missing_dumps: Sequence[VolumeWriter]
 ) -> VolumeBackupOutcome:
     """Have restic save the mirror of a volume, or without one the volume itself."""
     home = settings.DMS_HOME.root
     try:
-        restic, folder = open_site_repository(), mirror or get_volume_folder(home, volume.folder, volume.name)
-        if mirror is None:
+        restic = open_site_repository()
+        tags = build_volume_snapshot_tags(volume, reason=reason, incomplete=bool(missing_dumps))
+        if mirror is not None:
+            is_consistent = mirror.is_consistent
+            saved = restic.backup(mirror.folder, tags if is_consistent else tags.mark_as_changed())
+        else:
+            folder = get_volume_folder(home, volume.folder, volume.name)
             delete_mirror(volume)
             rename_pending_volume_folders(
                 volume.node, partial(set_volume_folder_aside, home), volume.owner
             )  # a copy may have replaced it
             if not folder.is_dir():
                 raise FileOperationError("gone", "its files are gone")
-            restic = replace(restic, wrap=build_mount_view_command(folder))
-        saved = restic.backup(
-            folder, build_volume_snapshot_tags(volume, reason=reason, incomplete=bool(missing_dumps))
-        )
+            saved, is_consistent = _save_live_folder(restic, folder, tags)
         if why := _describe_snapshot_problem(volume, saved.unread, direct=mirror is None):
             open_site_repository().forget([saved.id])
             raise FileOperationError("not_saved", why)
     except BACKUP_ERRORS as error:
         raise_if_stopping()
         return VolumeBackupOutcome(volume, fault=str(error))
-    incomplete = "; ".join(map(describe_missing_dump, missing_dumps))
+    flaws = [*map(describe_missing_dump, missing_dumps), *([] if is_consistent else [CHANGED_WHILE_READ])]
+    incomplete = "; ".join(flaws)
     snapshot = record_snapshot(saved, reason=reason, volume=volume, incomplete=incomplete)
     return VolumeBackupOutcome(volume, snapshot, missing_dumps=missing_dumps)
+
+
+def _save_live_folder(restic: Restic, folder: Path, tags: SnapshotTags) -> tuple[SavedSnapshot, bool]:
+    """Save a volume to which something may write, and return whether the snapshot shows one moment.
+
+    A repetition reads only what has changed, so it may fit between two writes. The last one is marked in advance,
+    because a snapshot that gets another tag gets another id.
+    """
+    reader, discarded = replace(restic, wrap=build_mount_view_command(folder)), list[str]()
+    after = _hash_folder_state(folder)
+    for _ in range(TRIES - 1):
+        saved, before = reader.backup(folder, tags), after
+        if is_consistent := (after := _hash_folder_state(folder)) == before:
+            break
+        discarded.append(saved.id)
+    else:
+        saved = reader.backup(folder, tags.mark_as_changed())
+    restic.forget(discarded)
+    return saved, is_consistent
+
+
+def _hash_folder_state(folder: Path) -> bytes:
+    """Return a hash of the names, sizes and change times of all that is in a folder."""
+    state, root = hashlib.sha256(), os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        for entry in list_volume_entries(root, raise_if_stopping, enters=_is_listable):
+            state.update(ascii(entry).encode())
+    finally:
+        os.close(root)
+    return state.digest()
+
+
+def _is_listable(path: str) -> bool:
+    """Say whether a folder is within the depth of a listing. restic saves deeper ones, too."""
+    try:
+        split_volume_path(path)
+    except FileOperationError:
+        return False
+    return True
 
 
 def _describe_snapshot_problem(volume: Volume, unread: Sequence[str], *, direct: bool) -> str:
