@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import subprocess
 import threading
@@ -248,13 +249,15 @@ def test_logs_follow_can_be_stopped(bench: Bench) -> None:
     )
 
 
-def test_logs_are_bounded_and_keep_the_newest(bench: Bench) -> None:
+def test_logs_are_bounded_and_keep_their_beginning_and_end(bench: Bench) -> None:
     ended, log = bench.finish("seq", "1", "200000")
     assert ended.cause is Cause.COMPLETED
-    lines = log.splitlines()
-    assert lines[-1] == "200000"
-    assert len(log) <= 256 * 1024
-    assert [int(line) for line in lines[1:]] == list(range(200_000 - len(lines) + 2, 200_001))
+    head, _, end = re.split(r"(?m)^(\.\.\. .* not kept: .*)\n", log)
+    assert head.split() == [str(number) for number in range(1, head.count("\n") + 1)]
+    assert 32 * 1024 <= len(head) <= 96 * 1024
+    lines = end.splitlines()
+    assert len(end) <= 256 * 1024
+    assert [int(line) for line in lines] == list(range(200_000 - len(lines) + 1, 200_001))
     assert bench.log(ended.execution_id, "stdout", tail=3) == "199998\n199999\n200000\n"
     assert bench.log(ended.execution_id, "stdout", tail=0) == ""
     wanted = len(lines) - 10

@@ -37,6 +37,7 @@ class ScriptedSite(ThreadingHTTPServer):
         self.instances: list[dict[str, Any]] = []
         self.events: list[dict[str, Any]] = []
         self.logs: defaultdict[int, list[LogPiece]] = defaultdict(list)
+        self.log_queries: list[LogQuery] = []
         self.offline: set[str] = set()
         self.calls: list[str] = []
         self.checks = 0
@@ -135,6 +136,7 @@ class _Handler(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
     def _send_log(self, instance: dict[str, Any], query: LogQuery) -> None:
+        self.server.log_queries.append(query)
         if instance["node"] in self.server.offline:
             self.server.refused_logs += 1
             self._send_json({"type": "urn:dms:problem:unreachable", "detail": RAW_ERROR}, 502)

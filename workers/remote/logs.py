@@ -1,4 +1,4 @@
-"""Logs of allocations on other sites: fetched part by part, and stored here once the allocation has ended.
+"""Logs of allocations on other sites: fetched part by part, and copied to this site while they grow.
 
 Each request continues where the last answer ended. So a provider can restart its processes in between, and a reader
 that follows the log waits while the provider does not answer.
@@ -11,31 +11,45 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
+from django.db.models import Exists, OuterRef
+
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.cursor import unpack_log_pieces
 from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import LogPiece, build_broken_notice, build_log_notice
-from deployments.models import Allocation
+from deployments.models import Allocation, Part
 from deployments.models.allocation import END_KNOWN_AT
-from deployments.remote.services.routing import route_to_allocation
+from deployments.remote.services.routing import (
+    RoutedResponse,
+    build_instance_reference,
+    load_allocation_site,
+    route_to_allocation,
+    route_to_destination,
+)
 from deployments.rules import states
-from node.models import Node
+from deployments.rules.paths import build_allocation_path
+from deployments.storage.results.release import require_results_destination
+from node.models import Node, Peer
 from node.peers.rules.delivery import Unreachable
 from node.peers.selectors.names import get_site_name
 from workers.runtime.task_locks import run_exclusively
 from workers.storage.site.attempts import fetch_stored_logs
-from workers.streams.log.files import MISSING
 from workers.streams.log.storage import (
     COMPLETE_MARKER,
+    add_missing_notices,
+    append_log_pieces,
     get_attempt_folder,
     is_attempt_outdated,
+    read_copy_cursor,
     store_log_pieces,
 )
 
 logger = logging.getLogger(__name__)
 PART_MAX_BYTES = 4 * NUMBERS.stream_part_text_bytes
 PART_MIN_BYTES = NUMBERS.stream_part_bytes // 32
+# One turn copies this many parts of a running log, so that a very fast one leaves time for the others.
+COPIED_PARTS_MAX = 16
 # Error codes of a busy site.
 TRANSIENT_CODES = {"mailbox_full", "rate_limit_exceeded", "request_timeout"}
 POLLED_FIELDS = ("status", "attempt")
@@ -69,7 +83,7 @@ def fetch_remote_log_part(allocation: Allocation, query: LogQuery, cursor: str) 
         for name, at in (("Since", query.since), ("Until", query.until))
         if at is not None
     }
-    response = route_to_allocation(allocation, "logs", request).payload
+    response = _send_log_request(allocation, request).payload
     try:
         return RemoteLogPart(
             unpack_log_pieces(str(response["Data"]), PART_MAX_BYTES),
@@ -80,6 +94,20 @@ def fetch_remote_log_part(allocation: Allocation, query: LogQuery, cursor: str) 
         )
     except (KeyError, ValueError, TypeError) as error:
         raise Unreachable("http", f"the answer is not a part of a log: {error}") from None
+
+
+def _send_log_request(allocation: Allocation, request: dict[str, object]) -> RoutedResponse:
+    """Ask the allocation's site, also if this site has ended their agreement and forgotten it."""
+    site = load_allocation_site(allocation)
+    parts = Part.objects.filter(deployment=allocation.deployment_id, site=site)
+    if Peer.objects.filter(did=site).exists() or not (part := parts.first()) or not part.former_addresses:
+        return route_to_allocation(allocation, "logs", request)
+    return route_to_destination(
+        require_results_destination(allocation),
+        build_allocation_path(allocation.deployment_id, "logs"),
+        build_instance_reference(allocation, part).wire() | request,
+        timeout_s=NUMBERS.stream_open_timeout_s,
+    )
 
 
 def read_remote_log(
@@ -163,7 +191,7 @@ def store_remote_logs(allocation: Allocation) -> None:
 
 
 def _stream_bounded_log(allocation: Allocation, attempt: int) -> Iterator[list[LogPiece]]:
-    cursor, left = "", 4 * NUMBERS.log_max_bytes
+    cursor, left = "", 6 * NUMBERS.log_max_bytes  # more than the files of both streams hold
     query = LogQuery(attempt=attempt)
     while left > 0:
         part = fetch_remote_log_part(allocation, query, cursor)
@@ -175,10 +203,28 @@ def _stream_bounded_log(allocation: Allocation, attempt: int) -> Iterator[list[L
         cursor = part.cursor
 
 
+def _extend_log_copy(allocation: Allocation) -> None:
+    """Fetch what a running attempt has written since the last call. Its site may end the agreement, or never return."""
+    attempt = allocation.attempt
+    for _ in range(COPIED_PARTS_MAX):
+        cursor = read_copy_cursor(allocation, attempt)
+        part = fetch_remote_log_part(allocation, LogQuery(attempt=attempt), cursor)
+        if part.pieces:
+            append_log_pieces(allocation, attempt, part.pieces, start=cursor, end=part.cursor)
+        if part.end or not part.pieces:
+            return
+
+
 @run_exclusively
 def keep_if_due(allocation_id: str) -> None:
-    """Store the log of an allocation that has ended on another site; do not ask again for a lost one."""
+    """Store the log of an allocation on another site, as far as it is written; do not ask again for a lost one."""
     row = Allocation.objects.select_related("node__identity").filter(pk=allocation_id).first()
+    if row is not None and row.status == Allocation.Status.RUNNING:
+        try:
+            _extend_log_copy(row)
+        except (Refusal, OSError) as error:
+            logger.debug("copying the log of %s: %s", row.pk, error)
+        return
     if (
         row is None
         or not row.attempt
@@ -197,8 +243,15 @@ def keep_if_due(allocation_id: str) -> None:
         folder = get_attempt_folder(row, row.attempt)
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         notice = build_log_notice(f"this log may be incomplete: {refusal.detail}")
-        (folder / MISSING).write_bytes(notice[2])
+        add_missing_notices(folder, [notice[2]])
         (folder / COMPLETE_MARKER).touch()
+
+
+def list_running_remote_logs() -> list[str]:
+    """Return the allocations that run on other sites, except those that have fallen silent."""
+    parts = Part.objects.filter(deployment=OuterRef("deployment"), site=OuterRef("node__site"), lost_at=None)
+    rows = Allocation.objects.filter(Exists(parts), status=Allocation.Status.RUNNING, attempt__gt=0)
+    return list(rows.order_by().values_list("pk", flat=True))
 
 
 def list_pending_remote_logs(now: datetime) -> list[str]:

@@ -52,7 +52,7 @@ SNAPSHOTS = Lane("snapshots of results", NUMBERS.results_snapshots_at_once)
 @shared_task(name=KEEP_LOG_TASK)
 @KEEPING(load_supply_holder)
 def keep_log(allocation_id: str) -> None:
-    """Store the log of an allocation that has ended on another site."""
+    """Store the log of an allocation on another site, as far as it is written."""
     remote_logs.keep_if_due(allocation_id)
     _wake_array(allocation_id)
     _copy_to_site_storage(allocation_id)
@@ -102,16 +102,17 @@ def _copy_to_site_storage(allocation_id: str) -> None:
 
 def _wake_array(allocation_id: str) -> None:
     """Wake the array that waits for the log and the results of this allocation, if any does."""
-    for series in Allocation.objects.filter(pk=allocation_id).values_list("deployment__series", flat=True):
+    rows = Allocation.objects.filter(pk=allocation_id).exclude(status=Allocation.Status.RUNNING)
+    for series in rows.values_list("deployment__series", flat=True):
         wake_array(series)
 
 
 @shared_task
 @run_exclusively
 def logs() -> None:
-    """Store the logs and results whose wake-up was lost, or that were unavailable when the allocation ended."""
+    """Store running logs, and the logs and results whose wake-up was lost or that were unavailable at their end."""
     now = timezone.now()
-    for key in remote_logs.list_pending_remote_logs(now):
+    for key in (*remote_logs.list_pending_remote_logs(now), *remote_logs.list_running_remote_logs()):
         send_once(KEEP_LOG_TASK, key, queue=NETWORK_QUEUE)
     for key in (
         *remote_results.list_pending_remote_results(now),

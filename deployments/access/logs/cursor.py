@@ -152,6 +152,8 @@ class UnreadFilter:
         """Return the unread part of the next pieces."""
         unread: list[LogPiece] = []
         for at_ns, stream, payload in pieces:
+            if stream == NOTICE and 0 < at_ns <= self._last_ns:
+                continue  # that of a gap which the reader has passed
             if self._last_ns and at_ns > self._last_ns and self._left.get(stream):
                 # The log has deleted the part that was read, and perhaps more: this piece is newer.
                 self._left[stream] = 0

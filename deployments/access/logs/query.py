@@ -43,6 +43,11 @@ class LogQuery:
     last_bytes: int | None = None
 
     @property
+    def is_attached(self) -> bool:
+        """Whether one stream is followed byte by byte, as `run` does to pass it on to a file or a pipe."""
+        return self.follow and self.whole and self.stream != "both" and not self.omit_redraws
+
+    @property
     def since_ns(self) -> int | None:
         """The start of the requested time, in nanoseconds since the epoch."""
         return None if self.since is None else to_epoch_ns(self.since)

@@ -29,7 +29,7 @@ from node.actors.registry import Call, behavior
 BASE = "/dms/ensemble/{id}/allocation/"
 
 
-@behavior(f"{BASE}logs", request=messages.LogPartRequest, response=messages.LogPart)
+@behavior(f"{BASE}logs", request=messages.LogPartRequest, response=messages.LogPart, outlasts_agreement=True)
 def allocation_logs(call: Call, request: messages.LogPartRequest) -> messages.LogPart:
     """Return the part of an allocation's log after a cursor; with `Follow`, wait a moment for new lines."""
     return read_log_part(_require_instance(call, request), request)

@@ -10,6 +10,7 @@ from capabilities.rules.legacy_text import is_gap_notice
 from deployments.spec.formats.input_report import InputReportFilter
 from dmsweb.cli.run.start_progress import StartProgress
 from dmsweb.client.attempt_log import AttemptLog, format_notice
+lazy from workers.executors.rotating_log import thin_redraws
 
 STREAMS = ("stdout", "stderr")
 TAIL_BYTES = 2_048
@@ -18,14 +19,16 @@ TAIL_BYTES = 2_048
 class CommandOutput:
     """Prints the two streams, or with `collects` keeps them for a JSON document.
 
-    `missing` says which parts of the output could not be read or written.
+    `missing` says which parts of the output could not be read or written. With `is_exact`, standard output goes to
+    a file or a pipe that needs every byte.
     """
 
-    def __init__(self, progress: StartProgress, *, collects: bool) -> None:
+    def __init__(self, progress: StartProgress, *, collects: bool, is_exact: bool) -> None:
         self.missing: list[str] = []
         self.input_report = InputReportFilter()
         self._progress = progress
         self._collects = collects
+        self._is_exact = is_exact
         self._chunks: defaultdict[str, list[bytes]] = defaultdict(list)
         self._tails = dict.fromkeys(STREAMS, b"")
         self._notices: set[str] = set()
@@ -60,10 +63,13 @@ class CommandOutput:
             if error.errno not in (errno.EPIPE, errno.EIO):
                 self.missing.append(f"{stream}: {error.strerror}")
 
-    def report_notice(self, notice: bytes) -> None:
-        """Print a notice of the site, or note the gap that it tells of. Both streams may bring the same one."""
-        text = format_notice(notice)
-        if is_gap_notice(notice):
+    def report_notice(self, stream: str, notice: bytes) -> None:
+        """Print a notice of the site. Both streams may bring the same one.
+
+        A long log lacks its middle, which is no failure. It is one in exact output that is data, and no progress bar.
+        """
+        text, tail = format_notice(notice), self._tails[stream]
+        if is_gap_notice(notice) and self._is_exact and stream == "stdout" and thin_redraws(tail) == tail:
             self._add_missing(text)
         else:
             self._print_once(text)

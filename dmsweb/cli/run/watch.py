@@ -121,10 +121,10 @@ class RunWatcher:
         self._at_terminal = sys.stderr.isatty() and not session.json
         self._logs_start = logs_start and not session.json
         self._progress = StartProgress(session.output)
-        self._output = CommandOutput(self._progress, collects=session.json)
-        # The person who started the command gets every byte, also its secrets.
-        exact = {} if stop_policy is StopPolicy.NONE else {"exact": True}
-        queries = [{"stream": stream, **exact} for stream in STREAMS]
+        # Redirected standard output may be data. The person who started the command gets every byte, also its secrets.
+        is_exact = stop_policy is not StopPolicy.NONE and not sys.stdout.isatty()
+        self._output = CommandOutput(self._progress, collects=session.json, is_exact=is_exact)
+        queries = [{"stream": stream, "exact": is_exact and stream == "stdout"} for stream in STREAMS]
         self._follower = DeploymentFollower(
             session, key, queries, from_first_attempt=True, past_attempts=past_attempts
         )
@@ -188,8 +188,8 @@ class RunWatcher:
                 self._begin_attempt(log)
             case LogText(log, text):
                 self._output.write_text(log.stream, text)
-            case LogNotice(text=text):
-                self._output.report_notice(text)
+            case LogNotice(log, text):
+                self._output.report_notice(log.stream, text)
             case LogEnded(log) if log.failure is not None:
                 self._output.report_loss(log)
 

@@ -2,13 +2,15 @@
 
 The engine processes each line of its own log several times until a reader gets it, which is many times slower than the
 container. This process therefore attaches to the container before its start, as `docker run` does, and one thread
-writes the output into the files of `shim.RotatingLog`. The engine keeps its log as well. If this process is killed,
+writes the output into the files of `RotatingLog`. The engine keeps its log as well. If this process is killed,
 readers take the rest from there, after skipping as many bytes as are recorded here.
 
 The engine holds a line back until it ends or has 16 KiB, so a progress bar stands still there for minutes. A recording
 that has broken off is therefore continued in a copy. That copy lacks the start of the line that the engine was holding
 back, so it only serves while the container runs, and never a reader that needs every byte. The engine
 also gives all pieces of a long line one time, so the last state of a bar gets its time from that copy.
+
+The engine deletes the beginning of a long log. Before that happens, the copy takes the recording's place for good.
 """
 
 import fcntl
@@ -19,6 +21,7 @@ import socket
 import ssl
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import replace
@@ -29,8 +32,8 @@ from urllib.parse import quote
 from capabilities.config.numbers import NUMBERS
 from deployments.access.logs.query import LogQuery
 from deployments.access.logs.redraws import drop_overdrawn_pieces
-from deployments.access.logs.text import LogPiece
-from deployments.storage.secret.rules.masking import NO_MASKS, SecretMasks, StreamReplacer
+from deployments.access.logs.text import NOTICE, LogPiece, build_lost_notice
+from deployments.storage.secret.rules.masking import MASK, NO_MASKS, SecretMasks, StreamReplacer
 from node.workers.locks import hold_file_lock, is_file_locked
 from workers.executors.base import ExecutorError
 from workers.executors.docker import logs
@@ -38,7 +41,7 @@ from workers.executors.docker.engine import Engine
 from workers.executors.docker.hijack import open_hijacked_stream
 from workers.executors.docker.streams import HEADER_BYTES
 from workers.executors.process import logs as files
-from workers.executors.process.shim import RotatingLog
+from workers.executors.rotating_log import RotatingLog
 from workers.streams.log import files as logfiles
 from workers.streams.log.excerpts import read_log_folder
 from workers.streams.log.files import NAMES
@@ -48,6 +51,10 @@ WHOLE, LOCK = "whole", "lock"
 CONTINUATION = "continuation"
 END_S = 2.0
 PAUSE_S = 0.01
+# Between two reads of a stream that is ahead of its reader. The engine drops what it cannot pass on within two seconds
+# after the container's end, so the reading never stops.
+THROTTLE_S = 0.2
+FIRST_BYTES = 32
 ENGINE_LINE_BYTES = 16_384
 
 
@@ -86,6 +93,19 @@ class Recording:
         """The copy that goes on after this recording has broken off."""
         return Recording(self.folder / CONTINUATION, self.begins)
 
+    def find_successor(self) -> Recording:
+        """Return the last continuation that has more than the engine is sure to keep, or else this recording."""
+        recording, latest = self, self
+        while (continuation := recording.continuation).exists:
+            if continuation.measure_bytes() - recording.measure_bytes() > 2 * NUMBERS.log_max_bytes:
+                latest = continuation
+            recording = continuation
+        return latest
+
+    def measure_bytes(self) -> int:
+        """Return the number of bytes ever written."""
+        return sum(logfiles.measure_written_logs(self.folder)[0].values())
+
     def remove(self) -> None:
         shutil.rmtree(self.folder, ignore_errors=True)
 
@@ -117,9 +137,6 @@ class RecordingWriter:
         self._logs = {
             number: RotatingLog(str(folder / f"{name}.log"), limit) for number, name in NAMES.items()
         }
-        if earlier is not None:
-            for number, written in logfiles.measure_written_logs(folder)[0].items():
-                self._logs[number].before = written - self._logs[number].size
         self._ended = ended
         self._redactor = StreamReplacer(covers.pairs) if covers.pairs else None
         self._last_stream = 0
@@ -137,6 +154,10 @@ class RecordingWriter:
             return False
         self.write_frames(data)
         return bool(data)
+
+    def is_ahead_of_reader(self) -> bool:
+        """Say whether the container should be slowed down for an attached reader."""
+        return self._last_stream in self._logs and self._logs[self._last_stream].is_ahead_of_reader()
 
     def write_frames(self, data: bytes) -> None:
         """Write the complete frames. Consecutive frames of one stream are written together."""
@@ -213,12 +234,21 @@ class Recorder:
             self._selector.register(writer.connection, selectors.EVENT_READ, writer)
 
     def _run(self, selector: selectors.BaseSelector) -> None:
+        paused: deque[tuple[float, RecordingWriter]] = deque()
         while True:
-            for key, _ in selector.select(timeout=1.0):
-                writer: RecordingWriter = key.data
-                if writer.read():
+            while paused and paused[0][0] <= time.monotonic():
+                writer = paused.popleft()[1]
+                with suppress(ValueError):  # its connection has been closed meanwhile
+                    selector.register(writer.connection, selectors.EVENT_READ, writer)
+            for key, _ in selector.select(timeout=THROTTLE_S / 4 if paused else 1.0):
+                writer = key.data
+                is_open = writer.read()
+                if is_open and not writer.is_ahead_of_reader():
                     continue
                 selector.unregister(writer.connection)
+                if is_open:
+                    paused.append((time.monotonic() + THROTTLE_S, writer))
+                    continue
                 # Closing asks the engine, which may take a while; the other recordings must not wait.
                 threading.Thread(target=writer.close, name="recorded", daemon=True).start()
 
@@ -277,11 +307,16 @@ def continue_recording(
     engine: Engine, container: str, recording: Recording, covers: SecretMasks, is_running: Callable[[], bool]
 ) -> None:
     """Start the continuation of a recording that has broken off, unless some process writes it already."""
+    first, recording = recording, recording.find_successor()
     if not recording.exists or recording.is_complete or recording.is_growing:
         return
     # The lock also makes other readers wait until the copy has caught up.
     with suppress(OSError), hold_file_lock(recording.folder / f"{CONTINUATION}.lock"):
         if not recording.continuation.is_growing and is_running():
+            while first.folder != recording.folder:
+                for path in first.folder.glob("std*"):
+                    path.unlink()
+                first = first.continuation
             start_recording(engine, container, recording.continuation.folder, covers, recording)
 
 
@@ -299,6 +334,7 @@ def read_recording(
     ExecutorError `gone` when the container was removed meanwhile.
     """
     logs.resolve_stream_numbers(query)
+    recording = recording.find_successor()
     # Whoever follows stdout alone may pipe it into a file, as `run` does.
     needs_every_byte = query.follow and query.stream == "stdout" and not query.omit_redraws
     if not needs_every_byte and recording.continuation.is_growing and is_running():
@@ -380,12 +416,26 @@ class BarTimeCorrector:
             time.sleep(PAUSE_S)
 
 
+def _begins_with(recording: Recording, number: int, text: bytes) -> bool:
+    """Say whether a recorded stream may begin with a text. The head keeps the first state of a bar."""
+    with logfiles.open_log_streams(recording.folder, NAMES[number], None) as streams:
+        oldest = streams[number][0]
+        recorded = os.pread(oldest.handle, FIRST_BYTES, 0)
+        # A secret is masked only in the recording.
+        known = recorded.partition(MASK[:1])[0][: len(text)]
+        return bool(oldest.before) or text.startswith(known)
+
+
 def _read_unrecorded(
     engine: Engine, container: str, recording: Recording, query: LogQuery, stopped: Callable[[], bool]
 ) -> Iterator[list[LogPiece]]:
     """Yield what the engine's log has beyond a recording that no longer grows."""
     written, last_ns = logfiles.measure_written_logs(recording.folder)
     left = {number: written[number] for number in logs.resolve_stream_numbers(query)}
+    # Once the engine has deleted the beginning of a stream, its bytes cannot be counted, and times have to do.
+    is_long = sum(written.values()) > NUMBERS.log_max_bytes
+    unchecked = {number for number in left if left[number] and is_long}
+    cut_off: set[int] = set()
     correctors = {number: BarTimeCorrector(recording.continuation, waits=query.follow) for number in left}
     for batch in logs.read_engine_log(
         engine,
@@ -395,6 +445,14 @@ def _read_unrecorded(
         recording.begins,
     ):
         rest: list[LogPiece] = []
+        batch = [piece for piece in batch if piece[1] != NOTICE]  # noqa: PLW2901
+        for engine_ns, number, payload in batch:
+            if number in unchecked:
+                unchecked.remove(number)
+                if not _begins_with(recording, number, payload):
+                    cut_off.add(number)
+                    if engine_ns > last_ns >= (query.since_ns or 0):
+                        rest.append(build_lost_notice(f"perhaps some of {NAMES[number]}"))
         # The engine has applied `until` to its own times.
         pieces = (
             batch
@@ -402,6 +460,8 @@ def _read_unrecorded(
             else [part for piece in batch for part in correctors[piece[1]].correct_piece(piece)]
         )
         for engine_ns, number, payload in pieces:
+            if number in cut_off:
+                left[number] = len(payload) if engine_ns <= last_ns else 0
             recorded_bytes = min(left[number], len(payload))
             left[number] -= recorded_bytes
             # Times must never fall between the recording and the engine's log, so that a reader can continue from any.

@@ -3,12 +3,14 @@
 import os
 import time
 from collections.abc import Callable, Iterator
+from itertools import chain
 from pathlib import Path
 
 from capabilities.config.numbers import NUMBERS
 from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import STREAM_NUMBERS, LogPiece, build_lost_notice
+from deployments.access.logs.text import NOTICE, STREAM_NUMBERS, LogPiece
 from workers.executors.base import Cause, ExecutorError
+from workers.executors.rotating_log import report_reader_position
 from workers.streams.log import excerpts, files
 
 EXIT_CHECK_S = 0.2
@@ -24,11 +26,13 @@ class LogTail:
         self.part: files.OpenLog | None = None
         self.position = 0
         self.passed: int | None = None
+        self.passed_ns = 0
         self.gap = 0
 
     def seek_to_end(self) -> tuple[int, int]:
         """Go to the end of the newest file; return its inode and its length."""
         if not self._open():
+            self.passed = 0
             return 0, 0
         assert self.part is not None
         self.position = self.part.size
@@ -44,7 +48,7 @@ class LogTail:
             if end > self.position:
                 self.part.load_new_marks()
             if self.gap:
-                yield build_lost_notice(f"{self.gap / 1e6:.1f} MB of {files.NAMES[self.number]}")
+                yield files.build_lost_bytes_notice(self.gap, self.number)
                 self.gap = 0
             for at, data in self.part.read_slices(self.position, end):
                 yield at, self.number, data
@@ -54,7 +58,7 @@ class LogTail:
                 continue
             if not replaced:
                 return
-            self.passed = self.part.before + end
+            self.passed, self.passed_ns = self.part.end, self.part.get_write_time(end)
             self.close()
 
     def close(self) -> None:
@@ -68,14 +72,17 @@ class LogTail:
             parts = files.open_log_parts(self.path)
             if not parts:
                 return False
-            older = len(parts) > 1 and self.passed is not None and parts[0].before >= self.passed
-            self.part = parts[0] if older else parts[-1]
+            passed = self.passed
+            self.part = next((part for part in parts if passed is not None and part.end > passed), parts[-1])
             for other in parts:
                 if other is not self.part:
                     other.close()
             self.position = 0
-            if self.passed is not None:
-                self.gap += max(self.part.before - self.passed, 0)
+            if passed is not None and self.part.is_head:
+                self.position = self.part.locate_mark(self.passed_ns + 1)
+                self.gap += max(self.part.end - passed - (self.part.size - self.position), 0)
+            elif passed is not None:
+                self.gap += max(self.part.before - passed, 0)
             self.passed = None
         return True
 
@@ -99,9 +106,11 @@ def read_shim_logs(
     ]
     try:
         ends = dict(tail.seek_to_end() for tail in tails) if query.follow else None
-        yield from excerpts.read_log_folder(folder, query, ends)
-        if query.follow:
-            yield from _follow(tails, query, ended, stopped)
+        batches = excerpts.read_log_folder(folder, query, ends)
+        for batch in chain(batches, _follow(tails, query, ended, stopped) if query.follow else ()):
+            if query.is_attached and batch[-1][1] != NOTICE:
+                report_reader_position(str(tails[0].path), batch[-1][0])
+            yield batch
     finally:
         for tail in tails:
             tail.close()

@@ -16,14 +16,16 @@ from collections.abc import Callable, Iterable, Iterator
 
 TYPE_CHECKING = False  # importing `typing` would make the process larger
 if TYPE_CHECKING or __package__:
-    from workers.executors import procfs, syscalls
+    from workers.executors import procfs, rotating_log, syscalls
 else:
     sys.path.append(os.path.dirname(os.path.dirname(__file__)))  # noqa: PTH120
     import procfs
+    import rotating_log
     import syscalls
 
 READ_BYTES = 65_536
-MARK_NS = 100_000_000
+# Between two reads of a stream that is ahead of its reader.
+THROTTLE_S = 0.05
 DEPTH_MAX = 200
 POLL_S = 0.2
 MEMORY_DETAIL = "needed more memory than its {limit}"
@@ -186,76 +188,6 @@ def measure_sandbox_disk(folder: str, pids: Iterable[int] = ()) -> int:
     return total
 
 
-class RotatingLog:
-    """Writes one stream to files of limited size.
-
-    At half of the limit, the file becomes `<name>.1` and replaces the older one.
-
-    The file `stdout.times` holds the marks of `stdout.log`: pairs of little-endian numbers of 8 bytes. The first pair
-    is (bytes written to earlier files, 0). Each further pair is (offset, nanoseconds since the epoch when the byte at
-    this offset was read). A mark is written for the first byte of each tenth of a second, and when the other stream has
-    written in between.
-    """
-
-    def __init__(self, path: str, limit_bytes: int) -> None:
-        self.path = path
-        self.half = max(limit_bytes // 2, READ_BYTES)
-        self.before = 0
-        self._open()
-
-    def _open(self) -> None:
-        flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC
-        # The marks come first: a reader that finds the log looks for them only once.
-        self.marks = os.open(get_times_path(self.path), flags, 0o600)
-        marked = os.fstat(self.marks).st_size or os.write(self.marks, pack_mark(self.before, 0))
-        self.file = os.open(self.path, flags, 0o600)
-        self.size = os.fstat(self.file).st_size
-        self.spent = self.size + marked
-        self.marked_ns = 0
-
-    def write(self, chunk: bytes, at_ns: int, switched: bool = False) -> None:
-        """Append a chunk. If the disk is full the chunk is lost, because the workload must not be blocked."""
-        try:
-            self.write_all(chunk, at_ns, switched)
-        except OSError:
-            return
-
-    def write_all(self, chunk: bytes, at_ns: int, switched: bool = False) -> None:
-        """Append a chunk, or raise OSError."""
-        if self.spent + len(chunk) > self.half:
-            self._rotate()
-        if switched or at_ns // MARK_NS != self.marked_ns // MARK_NS:
-            self.spent += os.write(self.marks, pack_mark(self.size, at_ns))
-            self.marked_ns = at_ns
-        while chunk:
-            written = os.write(self.file, chunk)
-            self.size += written
-            self.spent += written
-            chunk = chunk[written:]
-
-    def _rotate(self) -> None:
-        self.before += self.size
-        os.replace(get_times_path(self.path), get_times_path(f"{self.path}.1"))  # noqa: PTH105
-        os.replace(self.path, f"{self.path}.1")  # noqa: PTH105
-        self.close()
-        self._open()
-
-    def close(self) -> None:
-        os.close(self.file)
-        os.close(self.marks)
-
-
-def get_times_path(path: str) -> str:
-    """Return the path of a log's marks: `stdout.times` for `stdout.log`, `stdout.times.1` for `stdout.log.1`."""
-    head, _, tail = path.rpartition(".log")
-    return f"{head}.times{tail}"
-
-
-def pack_mark(first: int, second: int) -> bytes:
-    """Return one mark as it is stored."""
-    return first.to_bytes(8, "little") + second.to_bytes(8, "little")
-
-
 class Shim:
     """Supervises one sandbox until its end."""
 
@@ -286,7 +218,7 @@ class Shim:
     def run(self, child: int, out: int, err: int, report: int) -> None:
         """Write the logs and check the limits until the sandbox has ended, then record its end."""
         logs = {
-            stream: RotatingLog(f"{self.folder}/{name}.log", self.limits["log_bytes"])
+            stream: rotating_log.RotatingLog(f"{self.folder}/{name}.log", self.limits["log_bytes"])
             for stream, name in ((out, "stdout"), (err, "stderr"))
         }
         ended = syscalls.pidfd_open(child)
@@ -311,6 +243,8 @@ class Shim:
                     else:
                         logs[handle].write(chunk, time.time_ns(), switched=handle != wrote)
                         wrote = handle
+                        if not last and logs[handle].is_ahead_of_reader():
+                            time.sleep(THROTTLE_S)
                 else:
                     poll.unregister(handle)
                     open_streams.discard(handle)

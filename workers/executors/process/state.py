@@ -3,7 +3,7 @@
 DMS_HOME/work/process/<node hash>/<execution>/
     request.json  the request, and how it is run         status.json  the state of the sandbox, written by its shim
     wanted.json   why the node ends the execution        lock         held while the sandbox is being made
-    stdout.log[.1] stderr.log[.1]                        etc/ scripts/ work/ root/
+    stdout.log[.0,.1] stderr.log[.0,.1]                  etc/ scripts/ work/ root/
 """
 
 import fcntl

@@ -14,7 +14,7 @@ from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import LogPiece
 from workers.executors.docker.recording import LOCK, WHOLE, Recording
 from workers.executors.process import logs as files
-from workers.executors.process.shim import RotatingLog
+from workers.executors.rotating_log import RotatingLog
 from workers.streams.log import files as logfiles
 
 # This file says that the log of no container follows: the start has failed, or is still to come.

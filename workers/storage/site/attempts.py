@@ -39,7 +39,7 @@ from workers.streams.log.storage import (
 )
 
 LOG: Final = "log.tar"
-TEXT: Final = re.compile(r"std(out|err)\.(log|times)(\.1)?")
+TEXT: Final = re.compile(r"std(out|err)\.(log|times)(\.[01])?")
 TIME: Final = "dms.mtime_ns"
 
 

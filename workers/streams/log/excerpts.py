@@ -5,6 +5,7 @@ The pieces of such an excerpt are not aligned to lines. Each has the time at whi
 
 import heapq
 import mmap
+import os
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -12,6 +13,7 @@ from pathlib import Path
 from deployments.access.logs.query import LogQuery
 from deployments.access.logs.redraws import ByteRange, merge_ranges, select_visible_ranges
 from deployments.access.logs.text import LogPiece
+from workers.executors.rotating_log import BLOCK_BYTES, select_kept_ranges
 from workers.streams.log import files
 
 # A reader continues at a time and a number of bytes after it. So nothing is omitted where it ends or continues.
@@ -69,11 +71,36 @@ def _read_without_redraws(
         if notices := files.list_gap_notices(folder, shown_from_oldest) if shown_from_oldest else []:
             yield notices
         until_ns = query.until_ns
-        yield from files.batch_log_pieces(
+        pieces = (
             piece
             for piece in _merge_excerpts(excerpts)
             if piece[0] >= begins_ns and not (until_ns and piece[0] > until_ns)
         )
+        gaps = files.list_gaps(folder, streams)
+        yield from files.batch_log_pieces(files.insert_gap_notices(pieces, gaps, query.since_ns))
+
+
+def read_thinned_log(folder: Path) -> Iterator[list[LogPiece]]:
+    """Yield the whole log, with as few redraws as a head has."""
+    with files.open_log_streams(folder, "both", None) as streams:
+        yield files.list_gap_notices(folder, streams)
+        excerpts = {
+            number: [FileExcerpt(file, 0, _select_thinned_ranges(file)) for file in parts]
+            for number, parts in streams.items()
+        }
+        gaps = files.list_gaps(folder, streams)
+        yield from files.batch_log_pieces(files.insert_gap_notices(_merge_excerpts(excerpts), gaps, None))
+
+
+def _select_thinned_ranges(file: files.OpenLog) -> list[ByteRange]:
+    first, size = file.locate_first_whole_line(), file.size
+    if file.is_head:
+        return [(first, size)]
+    return merge_ranges(
+        (offset + start, offset + end)
+        for offset in range(first, size, BLOCK_BYTES)
+        for start, end in select_kept_ranges(os.pread(file.handle, BLOCK_BYTES, offset))
+    )
 
 
 def _find_start_time(excerpts: list[FileExcerpt]) -> int:

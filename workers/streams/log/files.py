@@ -1,6 +1,6 @@
 """Reads log files: the text, and the marks that say when it was written.
 
-The text of a stream is in `<name>.log`, and older text in `<name>.log.1`. `shim.RotatingLog` describes the marks.
+`RotatingLog` describes the files of a stream and their marks.
 Logs of earlier releases have no marks, and are read with unknown times.
 """
 
@@ -10,29 +10,44 @@ import heapq
 import mmap
 import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import chain
+from dataclasses import dataclass
+from itertools import chain, pairwise
 from pathlib import Path
 
 from deployments.access.logs.cursor import LINE_ENDED, LINE_REDRAWN, compute_line_state
 from deployments.access.logs.text import NOTICE, STREAM_NUMBERS, LogPiece, build_log_notice, build_lost_notice
-from workers.executors.process.shim import get_times_path
+from workers.executors.rotating_log import HEAD, MARK_BYTES, SUFFIXES, get_times_path
 
 CHUNK_BYTES = 65_536
-MARK_BYTES = 16
 NAMES = {1: "stdout", 2: "stderr"}
-# This file holds the notices about missing parts of a stored log.
+# This file holds the notices about missing parts of a stored log. That of a `Gap` begins with its time and its stream.
 MISSING = "missing.txt"
 
 
+@dataclass(frozen=True, slots=True, order=True)
+class Gap:
+    """A missing part in the middle of a stream. The stream goes on at the time `at_ns`."""
+
+    at_ns: int
+    stream: int
+    notice: bytes
+
+    def __bytes__(self) -> bytes:
+        return b"%d %d %s" % (self.at_ns, self.stream, self.notice)
+
+
 class OpenLog:
-    """One open file of a stream, with its marks."""
+    """One open file of a stream, with its marks. `before` bytes of the stream precede it."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
         self.handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
         self.inode = os.fstat(self.handle).st_ino
+        self.is_head = path.suffix == HEAD
         self.limit: int | None = None
         self.before = 0
+        self.follows_gap = False
+        self._covered = 0
         self.offsets: Sequence[int] = ()
         self.times: Sequence[int] = ()
         self._marks_handle = -1
@@ -40,7 +55,15 @@ class OpenLog:
             self._marks_handle = os.open(
                 get_times_path(str(path)), os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW
             )
+        if self.is_head:
+            mark = os.pread(self._marks_handle, MARK_BYTES, 0) if self._marks_handle >= 0 else b""
+            self._covered, self.limit = int.from_bytes(mark[:8], "little"), int.from_bytes(mark[8:], "little")
         self.load_new_marks()
+
+    @property
+    def end(self) -> int:
+        """The number of bytes of the stream up to the end of this file, including omitted ones."""
+        return self._covered if self.is_head else self.before + self.size
 
     @property
     def size(self) -> int:
@@ -58,7 +81,11 @@ class OpenLog:
             return
         mapped = mmap.mmap(self._marks_handle, pair_count * MARK_BYTES, access=mmap.ACCESS_READ)
         numbers = memoryview(mapped).cast("Q")
-        self.before, self.offsets, self.times = numbers[0], numbers[2::2], numbers[3::2]
+        self.before, self.offsets, self.times = (
+            0 if self.is_head else numbers[0],
+            numbers[2::2],
+            numbers[3::2],
+        )
 
     def get_write_time(self, offset: int) -> int:
         """Return when the byte at `offset` was written, or 0 when that is unknown."""
@@ -104,9 +131,9 @@ class OpenLog:
             offset -= step
         return 0
 
-    def locate_first_line_end(self) -> int:
-        """Return the end of the first line, or 0 when the line is longer than a chunk."""
-        return os.pread(self.handle, CHUNK_BYTES, 0).find(b"\n") + 1
+    def locate_first_whole_line(self) -> int:
+        """Return where reading begins. After a gap, half a line would look like one that the workload never wrote."""
+        return os.pread(self.handle, CHUNK_BYTES, 0).find(b"\n") + 1 if self.follows_gap else 0
 
     def locate_last_lines(self, end: int, count: int) -> tuple[int, int]:
         """Return where the last `count` lines of the first `end` bytes begin, and how many lines were found."""
@@ -142,9 +169,16 @@ class OpenLog:
 def open_log_parts(path: Path) -> list[OpenLog]:
     """Open the existing files of one stream, oldest first. The caller must close them."""
     parts: list[OpenLog] = []
-    for part_path in (path.with_name(f"{path.name}.1"), path):
+    # The newest comes first, because text moves to older files meanwhile.
+    for suffix in reversed(SUFFIXES):
         with contextlib.suppress(FileNotFoundError):
-            parts.append(OpenLog(part_path))
+            part = OpenLog(path.with_name(path.name + suffix))
+            while parts and (parts[0].inode == part.inode or (part.is_head and parts[0].before < part.end)):
+                parts.pop(0).close()
+            parts.insert(0, part)
+    end = 0
+    for part in parts:
+        part.follows_gap, end = part.before > end, part.end
     return parts
 
 
@@ -154,7 +188,7 @@ def measure_written_logs(folder: Path) -> tuple[dict[int, int], int]:
     for number, name in NAMES.items():
         parts = open_log_parts(folder / f"{name}.log")
         if parts:
-            sizes[number] = parts[-1].before + parts[-1].size
+            sizes[number] = parts[-1].end
             last_ns = max(last_ns, *(part.times[-1] for part in parts if part.times), 0)
         for part in parts:
             part.close()
@@ -167,7 +201,7 @@ def find_write_time(folder: Path, stream: int, text: bytes, offsets: range) -> i
         parts = open_log_parts(folder / f"{NAMES[stream]}.log")
         for part in parts:
             stack.callback(part.close)
-        for part in parts:
+        for part in (part for part in parts if not part.is_head):
             start, end = max(0, offsets.start - part.before), max(0, offsets.stop - part.before)
             if (index := os.pread(part.handle, end - start, start).find(text)) >= 0:
                 part.load_new_marks()
@@ -220,7 +254,8 @@ def read_log_files(
             yield gaps
         if (since_ns or until_ns) and any(part.size and not part.offsets for part in parts):
             yield [build_log_notice("this log was stored without times, so since and until have no effect")]
-        yield from batch_log_pieces(_merge_streams(streams, tail, since_ns, until_ns))
+        pieces = _merge_streams(streams, tail, since_ns, until_ns)
+        yield from batch_log_pieces(insert_gap_notices(pieces, list_gaps(folder, streams), since_ns))
 
 
 @contextlib.contextmanager
@@ -231,7 +266,7 @@ def open_log_streams(
     streams = {number: open_log_parts(folder / f"{NAMES[number]}.log") for number in STREAM_NUMBERS[stream]}
     for stream_parts in streams.values():
         for part in stream_parts if ends is not None else ():
-            part.limit = ends.get(part.inode, 0 if part is stream_parts[-1] else None)  # type: ignore[union-attr]
+            part.limit = ends.get(part.inode, 0 if part is stream_parts[-1] else part.limit)  # type: ignore[union-attr]
     try:
         yield streams
     finally:
@@ -243,13 +278,55 @@ def open_log_streams(
 def list_gap_notices(folder: Path, streams: Mapping[int, list[OpenLog]]) -> list[LogPiece]:
     """Return the notices for the beginning of a log whose older lines have been deleted."""
     notices = [
-        build_lost_notice(f"{parts[0].before / 1e6:.1f} MB of {NAMES[number]}")
+        build_lost_bytes_notice(parts[0].before, number)
         for number, parts in streams.items()
         if parts and parts[0].before
     ]
-    with contextlib.suppress(OSError):
-        notices += [(0, NOTICE, line) for line in (folder / MISSING).read_bytes().splitlines(keepends=True)]
-    return notices
+    return notices + [(0, NOTICE, line) for line in _read_missing_lines(folder) if not line[:1].isdigit()]
+
+
+def build_lost_bytes_notice(size: int, stream: int) -> LogPiece:
+    """Return the notice that so many bytes of a stream are no longer stored."""
+    return build_lost_notice(f"{size / 1e6:.1f} MB of {NAMES[stream]}")
+
+
+def _read_missing_lines(folder: Path) -> list[bytes]:
+    try:
+        return (folder / MISSING).read_bytes().splitlines(keepends=True)
+    except OSError:
+        return []
+
+
+def list_gaps(folder: Path, streams: Mapping[int, list[OpenLog]]) -> list[Gap]:
+    """Return the gaps between the files of the streams, and those that the log had before it was stored."""
+    gaps = [
+        Gap(part.get_write_time(0), number, build_lost_bytes_notice(part.before - older.end, number)[2])
+        for number, parts in streams.items()
+        for older, part in pairwise(parts)
+        if part.follows_gap
+    ]
+    for line in _read_missing_lines(folder):
+        with contextlib.suppress(ValueError):
+            at_ns, stream, notice = line.split(b" ", 2)
+            gaps.append(Gap(int(at_ns), int(stream), notice))
+    return sorted(gap for gap in gaps if gap.stream in streams)
+
+
+def insert_gap_notices(
+    pieces: Iterable[LogPiece], gaps: list[Gap], since_ns: int | None
+) -> Iterator[LogPiece]:
+    """Yield the pieces, and before the first one after a gap its notice, unless the reading begins after the gap."""
+    has_begun = False
+    for piece in pieces:
+        at_ns, stream, _ = piece
+        if gaps:
+            if not has_begun:
+                gaps = [gap for gap in gaps if gap.at_ns >= (since_ns or at_ns + 1)]
+                has_begun = True
+            passed = [gap for gap in gaps if gap.stream == stream and gap.at_ns <= at_ns]
+            yield from ((at_ns, NOTICE, gap.notice) for gap in passed)
+            gaps = [gap for gap in gaps if gap not in passed]
+        yield piece
 
 
 def _merge_streams(
@@ -260,7 +337,8 @@ def _merge_streams(
         starts, lines = _compute_start_offsets(parts, tail, since_ns)
         total += lines
         slices = chain.from_iterable(
-            part.read_slices(start, part.size) for part, start in zip(parts, starts, strict=True)
+            part.read_slices(max(start, part.locate_first_whole_line()), part.size)
+            for part, start in zip(parts, starts, strict=True)
         )
         sources.append(align_pieces_to_lines(slices, number))
     pieces: Iterator[LogPiece] = (
@@ -283,9 +361,7 @@ def _compute_start_offsets(
     if tail is None and since_ns:
         return [part.locate_time(since_ns) for part in parts], 0
     if tail is None:
-        # The beginning of the oldest file's first line may have been deleted with the file before. Skip this line,
-        # because half a line looks like a line that the workload never wrote.
-        return [part.locate_first_line_end() if part is parts[0] and part.before else 0 for part in parts], 0
+        return [0] * len(parts), 0
     starts = [part.size for part in parts]
     missing = tail
     for index in range(len(parts) - 1, -1, -1):

@@ -1,4 +1,4 @@
-"""Removes stored logs that are too old or too large together, or whose deployment has been deleted."""
+"""Thins out stored logs, and removes those that are too old or too large together, or whose deployment is deleted."""
 
 import logging
 import shutil
@@ -17,11 +17,13 @@ from node.storage.rules import DEPLOYMENTS
 from node.storage.selectors import is_storage_in_use, list_stored_files
 from node.storage.services import drop_stored_files, drop_stored_group
 from workers.storage.site.attempts import format_deployment_group, get_stored_file_path
-from workers.streams.log.storage import COPY_MARKER, PREFIX, RESULTS_ARCHIVE, get_logs_root
+from workers.streams.log.storage import COPY_MARKER, PREFIX, RESULTS_ARCHIVE, THINNED_MIN_BYTES, get_logs_root, thin_stored_log
 
 logger = logging.getLogger(__name__)
 # A folder younger than this may belong to a row that is not committed yet.
 YOUNG_S = 600.0
+# For this long after its end, a log has every byte for a `run` whose computer has slept.
+EXACT_S = 86_400.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +91,12 @@ def enforce_log_retention(now: datetime) -> int:
         logger.info("removing the stored log %s", output.path)
         _remove_log(output.path)
         removed_count += 1
+    for output in ended:
+        if now.timestamp() - output.at > EXACT_S and output.size > THINNED_MIN_BYTES:
+            try:
+                thin_stored_log(output.path)
+            except OSError as error:
+                logger.warning("thinning out the log %s: %s", output.path, error)
     return removed_count
 
 

@@ -27,6 +27,7 @@ from deployments.storage.secret.rules.masking import render_placeholders
 from deployments.storage.secret.services import load_secret_masks
 from node.workers.selectors import list_absence_reasons
 from workers.executors.base import Cause, ExecutorError
+from workers.executors.rotating_log import thin_redraws
 from workers.remote import logs
 from workers.storage.site.attempts import LOG, fetch_stored_logs, has_log_copy, load_stored_attempts
 from workers.streams import stream_requests
@@ -51,6 +52,7 @@ from workers.streams.node import (
 
 __all__ = ["AllocationLogs", "get_allocation_log_folder", "store_attempt_log"]
 FOLLOW_PAUSE_S = 0.5
+SHOWN_REDRAWS_BYTES = 16_384
 POLLED_FIELDS = ("status", "execution_id", "attempt", "progress", "progress_kind")
 AttemptBatch = tuple[int, list[LogPiece]]
 NoticeCallback = Callable[[bytes], None]
@@ -82,13 +84,16 @@ class AllocationLogs:
             )
         if list_allocation_secrets(allocation.parsed_spec):
             batches = render_placeholders(batches, partial(load_secret_masks, allocation), exact=query.exact)
-        return render_log(
+        chunks = render_log(
             batches,
             query,
             matches_max=NUMBERS.log_search_matches_max,
             search_max_s=NUMBERS.log_search_max_s,
             tell=tell,
         )
+        # A reader who may continue later counts bytes, and a single stream may be data.
+        is_for_people = query.stream == "both" and not (query.follow or query.timestamps or query.exact)
+        return (_thin_long_chunk(chunk) for chunk in chunks) if is_for_people else chunks
 
     def part(
         self, allocation_id: str, query: LogQuery, cursor: Cursor, *, most_bytes: int, wait_s: float
@@ -274,6 +279,10 @@ class AllocationLogs:
             wanted = query.attempt or allocation.attempt
             if done:
                 yield wanted, [build_log_notice(f"attempt {wanted} begins")]
+
+
+def _thin_long_chunk(chunk: bytes) -> bytes:
+    return thin_redraws(chunk) if len(chunk) > SHOWN_REDRAWS_BYTES else chunk
 
 
 def _is_only_on_its_node(allocation: Allocation, query: LogQuery) -> bool:

@@ -23,9 +23,10 @@ from deployments.storage.secret.services import load_secret_masks
 from node.workers.locks import hold_file_lock
 from node.workers.stopping import raise_if_stopping
 from workers.executors.base import Cause, ExecutorError
-from workers.executors.process.shim import RotatingLog, get_times_path
 from workers.executors.registry import get_executors
-from workers.streams.log.files import MISSING, NAMES
+from workers.executors.rotating_log import SUFFIXES, RotatingLog, get_times_path
+from workers.streams.log.excerpts import read_thinned_log
+from workers.streams.log.files import MISSING, NAMES, Gap
 
 logger = logging.getLogger(__name__)
 PREFIX = "attempt-"
@@ -35,6 +36,12 @@ RESULTS_ARCHIVE = "results.tar"
 COMPLETE_MARKER = ".whole"
 # This file says that a log has come from another node, or from the site's storage.
 COPY_MARKER = ".copy"
+# This file says that a log has lost the overwritten states of its progress bars.
+THINNED_MARKER = ".thinned"
+THINNED_MIN_BYTES = 1 << 20
+# This file holds the position up to which the log of a running attempt has come from another site.
+CURSOR = ".cursor"
+NOTICES_MAX = 100
 
 
 def get_logs_root() -> Path:
@@ -137,11 +144,64 @@ def store_log_pieces(allocation: Allocation, attempt: int, batches: Iterable[lis
             shutil.rmtree(fresh, ignore_errors=True)
             fresh.mkdir(mode=0o700)
             _write(batches, fresh)
+            (target / CURSOR).unlink(missing_ok=True)
             _replace_all(fresh, target, whole=True)
         finally:
             shutil.rmtree(fresh, ignore_errors=True)
         _link_newest_attempt(folder, max(list_local_log_attempts(allocation)))
         _drop_oldest(allocation)
+
+
+def read_copy_cursor(allocation: Allocation, attempt: int) -> str:
+    """Return the position at which `append_log_pieces` continues; empty for the beginning."""
+    try:
+        return (get_attempt_folder(allocation, attempt) / CURSOR).read_text()
+    except FileNotFoundError:
+        return ""
+
+
+def append_log_pieces(
+    allocation: Allocation, attempt: int, pieces: list[LogPiece], *, start: str, end: str
+) -> None:
+    """Add the part between two positions to the copy of a running log, unless that has changed meanwhile."""
+    with _lock_folder(get_allocation_log_folder(allocation)) as folder:
+        target = folder / f"{PREFIX}{attempt}"
+        if (target / COMPLETE_MARKER).exists() or read_copy_cursor(allocation, attempt) != start:
+            return
+        if not start:
+            shutil.rmtree(target, ignore_errors=True)
+            target.mkdir(mode=0o700)
+        _write([pieces], target)
+        (target / f"{CURSOR}.new").write_text(end)
+        (target / f"{CURSOR}.new").replace(target / CURSOR)
+        _link_newest_attempt(folder, max(list_local_log_attempts(allocation)))
+        _drop_oldest(allocation)
+
+
+def thin_stored_log(folder: Path) -> None:
+    """Remove most redraws from the log in the folder of an attempt, once. The log keeps its age. Raises OSError."""
+    # The logs of the earliest releases have no marks.
+    if (folder / THINNED_MARKER).exists() or not (folder / "stdout.times").exists():
+        return
+    with _lock_folder(folder.parent):
+        written_ns = max(path.stat().st_mtime_ns for path in folder.glob("std*"))
+        fresh = folder / ".new"
+        try:
+            shutil.rmtree(fresh, ignore_errors=True)
+            fresh.mkdir(mode=0o700)
+            _write(read_thinned_log(folder), fresh)
+            (fresh / THINNED_MARKER).touch()
+            for path in fresh.iterdir():
+                os.utime(path, ns=(written_ns, written_ns))
+            logs = [f"{name}.log" for name in NAMES.values()]
+            if (
+                sum(_measure_log(fresh / log) - _measure_log(folder / log) for log in logs)
+                < -THINNED_MIN_BYTES
+            ):
+                _replace_all(fresh, folder, whole=True)
+            (fresh / THINNED_MARKER).replace(folder / THINNED_MARKER)
+        finally:
+            shutil.rmtree(fresh, ignore_errors=True)
 
 
 @contextlib.contextmanager
@@ -190,26 +250,41 @@ def _copy(allocation: Allocation, folder: Path) -> ExecutorError | None:
 
 
 def _write(batches: Iterable[list[LogPiece]], folder: Path) -> None:
+    """Append to the log in a folder. Its files have room for all three of a live log, so that nothing more is lost."""
     logs = {
-        number: RotatingLog(str(folder / f"{name}.log"), 2 * NUMBERS.log_max_bytes)
+        number: RotatingLog(str(folder / f"{name}.log"), 5 * NUMBERS.log_max_bytes // 2)
         for number, name in NAMES.items()
     }
     last_stream = 0
     missing: list[bytes] = []
+    # A notice within the text is about the stream of the next piece.
+    unplaced: list[bytes] = []
     try:
         for batch in batches:
             raise_if_stopping()
             for at_ns, number, payload in batch:
                 if number == NOTICE and is_gap_notice(payload):
-                    missing.append(payload)
+                    has_text = any(log.size for log in logs.values())
+                    (unplaced if has_text else missing).append(payload)
                 if number in logs:
+                    if unplaced:
+                        missing += (bytes(Gap(at_ns, number, notice)) for notice in unplaced)
+                        unplaced = []
+                    # Readers find the place of a gap by its time, so each piece after a notice needs a mark.
                     logs[number].write_all(payload, at_ns, switched=number != last_stream)
-                    last_stream = number
+                last_stream = number
     finally:
         for log in logs.values():
             log.close()
-        if missing:
-            (folder / MISSING).write_bytes(b"".join(missing))
+        add_missing_notices(folder, missing + unplaced)
+
+
+def add_missing_notices(folder: Path, notices: list[bytes]) -> None:
+    """Add to the notices about what the log in a folder lacks. Another site cannot fill the disk with them."""
+    if notices:
+        path = folder / MISSING
+        earlier = path.read_bytes().splitlines(keepends=True) if path.exists() else []
+        path.write_bytes(b"".join(list(dict.fromkeys(earlier + notices))[-NOTICES_MAX:]))
 
 
 def _replace_all(fresh: Path, folder: Path, *, whole: bool) -> None:
@@ -225,7 +300,7 @@ def _replace(fresh: Path, path: Path, *, whole: bool) -> None:
     size = _measure_log(fresh)
     if (not whole or not size) and path.exists() and _measure_log(path) >= size:
         return
-    for name in ("", ".1"):
+    for name in reversed(SUFFIXES):
         for source in (Path(get_times_path(f"{fresh}{name}")), Path(f"{fresh}{name}")):
             target = path.parent / source.name
             if source.exists():
@@ -235,8 +310,8 @@ def _replace(fresh: Path, path: Path, *, whole: bool) -> None:
 
 
 def _measure_log(path: Path) -> int:
-    older = path.with_name(f"{path.name}.1")
-    return sum(part.stat().st_size for part in (path, older) if part.exists())
+    parts = (path.with_name(path.name + suffix) for suffix in SUFFIXES)
+    return sum(part.stat().st_size for part in parts if part.exists())
 
 
 def _link_newest_attempt(folder: Path, attempt: int) -> None:

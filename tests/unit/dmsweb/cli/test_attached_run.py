@@ -12,10 +12,10 @@ from typing import IO, Any
 
 import pytest
 
-from deployments.access.logs.text import build_broken_notice
+from deployments.access.logs.text import build_broken_notice, build_lost_notice
 from deployments.spec.formats.results import AttemptResults, Omission
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.run.watch import RunWatcher
+from dmsweb.cli.run.watch import RunWatcher, StopPolicy
 from dmsweb.client.files.results.downloader import ResultsDownloader
 from dmsweb.client.instances import build_log_path, fetch_instances
 from dmsweb.home import Home
@@ -304,3 +304,37 @@ def test_rm_keeps_a_continued_job_that_has_not_started_again(
         remove=True
     )
     assert site.calls == [] and "the deployment stays" in capfd.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("is_terminal", "policy", "exact_streams"),
+    [(False, StopPolicy.ALL, {"stdout"}), (True, StopPolicy.ALL, set()), (False, StopPolicy.NONE, set())],
+)
+def test_only_redirected_standard_output_of_run_has_secrets(
+    site: ScriptedSite,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    is_terminal: bool,
+    policy: StopPolicy,
+    exact_streams: set[str],
+) -> None:
+    site.end()
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: is_terminal)
+    session = Session(home=Home(tmp_path), url=site.url, token="token")
+    assert RunWatcher(session, JOB_ID, None, stop_policy=policy).follow_until_exit(remove=False) == 0
+    assert {query.stream for query in site.log_queries if query.exact} == exact_streams
+
+
+@pytest.mark.parametrize(
+    ("words", "text", "code"),
+    [(ATTACH.split(), "row\n", 0), (RUN, "\r 5%|#  |" * 9, 0), (RUN, "row\n", 125)],
+    ids=["attached later", "bar", "data"],
+)
+def test_long_log_fails_only_a_run_whose_redirected_data_has_a_gap(
+    site: ScriptedSite, start: Start, words: list[str], text: str, code: int
+) -> None:
+    site.write(text)
+    site.write(build_lost_notice("9.0 MB")[2].decode(), stream=0)
+    site.end()
+    returned, errors = finish(start(*words))
+    assert (returned, "9.0 MB not kept" in errors) == (code, True)

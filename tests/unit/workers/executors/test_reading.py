@@ -19,7 +19,7 @@ from deployments.access.logs.cursor import Cursor
 from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import LogPiece
 from workers.executors.process import logs
-from workers.executors.process.shim import RotatingLog
+from workers.executors.rotating_log import RotatingLog
 from workers.streams.log import files as logfiles
 from workers.streams.log import reader
 

@@ -2,14 +2,17 @@
 
 import socket
 import struct
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
+from capabilities.config.numbers import NUMBERS
 from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import SECOND_NS, LogPiece
 from workers.executors.docker import logs
+from workers.executors.docker import recording as recorded
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.recording import ENGINE_LINE_BYTES, Recording, RecordingWriter, read_recording
 
@@ -60,3 +63,32 @@ def test_last_state_of_a_bar_keeps_its_time_after_a_restart_of_the_site(
     pieces = [piece for batch in reading for piece in batch]
     assert b"".join(payload for _, _, payload in pieces) == line
     assert pieces[-1] == drawn[-1]
+
+
+def read_text(recording: Recording) -> bytes:
+    reading = read_recording(
+        Mock(spec=Engine), "job", recording, LogQuery(), is_running=lambda: False, stopped=lambda: False
+    )
+    return b"".join(payload for batch in reading for _, _, payload in batch)
+
+
+@pytest.mark.parametrize("first_kept", [0, 50])
+def test_output_after_a_restart_is_whole_when_the_engine_has_deleted_its_beginning(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, first_kept: int
+) -> None:
+    monkeypatch.setattr(recorded, "NUMBERS", replace(NUMBERS, log_max_bytes=100))
+    lines = [(second * SECOND_NS, 1, b"line %d\n" % second) for second in range(1, 100)]
+    recording = record_pieces(tmp_path / "recorded", lines[:60], has_ended=False)
+    monkeypatch.setattr(logs, "read_engine_log", lambda *arguments: iter([lines[first_kept:]]))
+    assert read_text(recording) == b"".join(line for _, _, line in lines)
+
+
+def test_long_continuation_keeps_what_the_engine_has_deleted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(recorded, "NUMBERS", replace(NUMBERS, log_max_bytes=100))
+    lines = [(second * SECOND_NS, 1, b"line %d\n" % second) for second in range(1, 100)]
+    recording = record_pieces(tmp_path / "recorded", lines[:10], has_ended=False)
+    record_pieces(recording.continuation.folder, lines, has_ended=True)
+    monkeypatch.setattr(logs, "read_engine_log", lambda *arguments: iter([lines[90:]]))
+    assert read_text(recording) == b"".join(line for _, _, line in lines)

@@ -139,7 +139,7 @@ def test_endless_remote_log_is_not_fetched_forever(
         "Attempts": [1],
     }
     logs.keep_if_due(row.pk)
-    assert len(there.seen) == (9 if goes_on else 2)
+    assert len(there.seen) == (13 if goes_on else 2)
     assert logs.list_pending_remote_logs(timezone.now()) == []
 
 
@@ -152,6 +152,21 @@ def test_missing_remote_log_is_not_retried_forever(row: Allocation, there: LogPr
     there.refusal = Refusal("not_found", "no job", status=404)
     logs.keep_if_due(row.pk)
     assert logs.list_pending_remote_logs(timezone.now()) == []
+
+
+def test_running_log_is_copied_once_and_survives_the_loss_of_its_site(
+    row: Allocation, there: LogProvider
+) -> None:
+    assert logs.list_running_remote_logs() == [row.pk]
+    logs.keep_if_due(row.pk)
+    logs.keep_if_due(row.pk)
+    assert len(there.asked) == 5
+    there.refusal = Refusal("peer_ended", "this site has ended its agreement", status=403)
+    assert text(row).endswith(b"stored here before\n" + WHOLE)
+    Allocation.objects.update(status="failed", ended_at=timezone.now())
+    logs.keep_if_due(row.pk)
+    notice, _, lines = text(row).partition(b"\n")
+    assert (b"may be incomplete" in notice, lines) == (True, WHOLE)
 
 
 @pytest.mark.parametrize("has_arrived", [False, True])

@@ -13,6 +13,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import ensure_peer_identity
 from capabilities.token.rules.tokens import issue_token
+from deployments.access.logs.query import LogQuery
 from deployments.models import Allocation, Deployment, Job, ResultsVersion
 from deployments.operations.cleanup.removal import delete_ended_deployments, prune_old_deployments
 from deployments.spec.formats.results import AttemptResults, Omission
@@ -30,11 +31,13 @@ from tests.support.node.pools import send_with_token
 from tests.support.node.remote_logs import here, row, there
 from tests.support.results import build_version, store_results
 from tests.support.rows import create_instance_row, make_spec_document
+from workers.remote.logs import keep_if_due
 from workers.remote.results import fetch_if_due, list_pending_remote_results
 from workers.remote.results_release import list_overdue_instances, release_collected_results
 from workers.storage.results.checkpoints import require_saved_version
 from workers.storage.results.retention import free_handed_over_versions
 from workers.storage.results.store import ResultsStore, is_version_here
+from workers.streams.log.source import AllocationLogs
 
 __all__ = ["here", "row", "there"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
@@ -80,13 +83,14 @@ def release_and_free(guest, **payload):
     return is_version_here(guest.version)
 
 
-def test_ended_guest_gets_its_stored_results_and_nothing_else(here, guest):
+def test_ended_guest_gets_its_log_and_stored_results_and_nothing_else(here, guest):
     invoke(here.root, END, DID=guest.did)
     digest = guest.version.digest
     assert guest.ask("allocation/results/version")["Bundle"] == digest
     assert guest.ask("allocation/results/chunks", Attempt=1, Bundle=digest, Parts=[digest])["Parts"]
     assert guest.ask("allocation/results/chunks", Attempt=1, Bundle="0" * 64, Parts=[digest]) == "peer_ended"
-    for action in ("state", "allocation/logs", "allocation/exec", "allocation/results/snapshot"):
+    assert guest.ask("allocation/logs")["EOF"]
+    for action in ("state", "allocation/exec", "allocation/results/snapshot"):
         assert guest.ask(action) == "peer_ended"
     assert prune_old_deployments(timezone.now() + timedelta(days=365)) == 0
     assert not release_and_free(guest, Bundles=[digest])
@@ -103,6 +107,8 @@ def test_other_sites_neither_read_nor_release_the_results(here, guest):
     upsert_peer(neighbour.record(), Peer.Via.JOINED)
     assert guest.ask("allocation/results/version", stranger) == "not_authorized"
     assert guest.ask("allocation/results/version", neighbour) == "not_found"
+    assert guest.ask("allocation/logs", stranger) == "not_authorized"
+    assert guest.ask("allocation/logs", neighbour) == "not_found"
     assert release_and_free(guest, sender=neighbour, Deleted=True, Bundles=[guest.version.digest])
     assert ResultsVersion.objects.get().fetched_at is None
 
@@ -205,6 +211,14 @@ def test_guest_that_ends_the_agreement_itself_still_fetches_its_results(here, ro
     fetch_if_due(row.pk)
     release_collected_results(row.pk)
     assert is_version_here(ResultsVersion.objects.get()) and len(releases) == 1
+
+
+def test_guest_that_ends_the_agreement_itself_still_fetches_its_log(here, row, there):
+    invoke(here.root, END, DID=there.did)
+    Allocation.objects.update(status="stopped", ended_at=timezone.now())
+    keep_if_due(row.pk)
+    there.refusal = Refusal("not_found", "no job", status=404)
+    assert b"".join(AllocationLogs().read(row.pk, LogQuery(tail=1))) == b"line 9\n"
 
 
 def test_deletion_is_announced_to_the_lender(row, releases):

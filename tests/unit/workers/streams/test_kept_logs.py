@@ -7,7 +7,7 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from workers.executors.process.shim import RotatingLog
+from workers.executors.rotating_log import RotatingLog
 from workers.streams.log import files
 
 MS = 1_000_000

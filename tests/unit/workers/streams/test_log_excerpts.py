@@ -13,7 +13,7 @@ from deployments.access.logs.cursor import MARK_NS, Cursor
 from deployments.access.logs.query import LogQuery
 from deployments.access.logs.redraws import drop_overdrawn_pieces
 from deployments.access.logs.text import LogPiece
-from workers.executors.process.shim import RotatingLog
+from workers.executors.rotating_log import RotatingLog
 from workers.streams.log.excerpts import COMPLETE_BYTES, read_log_folder
 from workers.streams.log.reader import read_attempt_log
 
@@ -64,12 +64,18 @@ def test_lines_before_a_long_bar_are_read_with_few_of_its_states(tmp_path: Path,
     assert log.read(LogQuery(stream="stderr")) == b"".join(chunks)
 
 
-def test_page_is_told_that_a_bar_has_pushed_out_older_lines(tmp_path: Path) -> None:
+def test_page_shows_the_lines_before_a_bar_that_is_longer_than_the_log(tmp_path: Path) -> None:
     log = RunningLog(tmp_path, limit=200_000)
     log.write(b"loading data\n", name="stdout")
     log.write(b"a warning\n", *(PLAIN % step for step in range(20_000)))
-    notice, line, _ = log.read(PAGE).split(b"\n")
-    assert b"MB of stderr not kept" in notice and line == b"loading data"
+    assert log.read(PAGE).split(b"\n")[:-1] == [b"loading data", b"a warning"]
+
+
+def test_page_is_told_where_lines_are_missing(tmp_path: Path) -> None:
+    log = RunningLog(tmp_path, limit=0)
+    log.write(*(b"%999d\n" % number for number in range(400)))
+    shown = log.read(replace(PAGE, tail=2_000))
+    assert re.fullmatch(rb"( +\d+\n)+\.\.\. 0.3 MB of stderr not kept: .*\n( +\d+\n)+", shown)
 
 
 def test_tail_omits_lines_of_one_stream_that_are_older_than_the_tail_of_the_other(tmp_path: Path) -> None:
@@ -100,7 +106,7 @@ def test_follower_of_an_unfinished_bar_gets_each_byte_once_and_stays_near_the_en
 ) -> None:
     chance = random.Random(seed)
     log, cursor = RunningLog(tmp_path), Cursor()
-    written, received = {1: b"", 2: b""}, {1: b"", 2: b""}
+    written, received = {1: b"", 2: b""}, {1: bytearray(), 2: bytearray()}
     for number in range(30):
         line, states = b"line %d\n" % number, [state % step for step in range(chance.choice([30, 2_000]))]
         log.write(line, name="stdout")

@@ -20,7 +20,7 @@ from deployments.access.logs.cursor import (
 )
 from deployments.access.logs.text import LogPiece
 from tests.support.examples import count_examples
-from workers.executors.process import shim
+from workers.executors import rotating_log
 
 BEGIN_NS = 1_700_000_000 * SECOND_NS
 LINES = st.lists(
@@ -131,8 +131,8 @@ def test_cursor_timestamp_never_falls_inside_a_partially_written_line() -> None:
     assert cursor.seen_out == 8 + 29
 
 
-def test_shim_and_cursor_use_the_same_timestamp_interval() -> None:
-    assert shim.MARK_NS == MARK_NS
+def test_files_and_cursor_use_the_same_timestamp_interval() -> None:
+    assert rotating_log.MARK_NS == MARK_NS
 
 
 def test_cursor_restarts_at_the_beginning_of_a_new_attempt() -> None:
