@@ -45,6 +45,12 @@ def build_web_origin_pattern() -> str:
     return _build_url("*", None)
 
 
+def build_web_host_patterns() -> str:
+    """Return the hosts of the site's requests to services, with commas. Service tokens work at its own address."""
+    hosts = (urlsplit(url).hostname for url in (build_web_origin_pattern(), get_site_address() or ""))
+    return ",".join(f"{host},{host}:*" for host in hosts if host)
+
+
 def claim_web_addresses(deployment: Deployment, ensemble: Ensemble) -> None:
     """Give a deployment the addresses in its `metadata`; a new one is private. Raise Refusal if it cannot have one."""
     if not (claims := parse_address_claims(ensemble.metadata)):

@@ -13,7 +13,11 @@ from django.http import QueryDict
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from deployments.access.open.claims import build_web_origin_pattern, predict_web_addresses
+from deployments.access.open.claims import (
+    build_web_host_patterns,
+    build_web_origin_pattern,
+    predict_web_addresses,
+)
 from deployments.pages.editor import convert_to_ensemble_text
 from deployments.pages.form import rules
 from deployments.pages.form.job_folder import extract_job_values, render_job
@@ -46,8 +50,8 @@ PREFIX = "field-"
 # `DeploymentDraft.ensemble` adds this to the text of a template.
 SLEEP_LINE = re.compile(rf'^{SLEEP_AFTER}: "?([\w.]+)"?\r?\n', re.MULTILINE)
 FORM, TEXT = "form", "text"
-# The site fills in a field of this name if it is empty.
-WEB_ORIGINS = "web_origins"
+# The site fills in the fields of these names if they are empty.
+SITE_VALUES = {"web_origins": build_web_origin_pattern, "host_names": build_web_host_patterns}
 
 
 def load_site_templates() -> dict[str, Template]:
@@ -123,8 +127,9 @@ class DeploymentDraft:
             return replace(rendered, text=line + rendered.text)
         values = rules.derive_name_and_type(self.values) if self.template.name == FIRST else self.values
         values = rules.add_job_defaults(self.template, values)
-        if WEB_ORIGINS in self.template.defaults and not values.get(WEB_ORIGINS, "").strip():
-            values[WEB_ORIGINS] = build_web_origin_pattern()
+        for field_name, build_value in SITE_VALUES.items():
+            if field_name in self.template.defaults and not values.get(field_name, "").strip():
+                values[field_name] = build_value()
         if name := rules.get_first_field_name(self.template, Kind.VARIABLES):
             values[name] = rules.append_secret_lines(values[name], self.secrets)
         if self.template.name == JOB:

@@ -191,6 +191,8 @@ class Experiments(Use):
                 "/api/2.0/mlflow-artifacts/artifacts", headers={"Origin": "http://page.example"}
             )
             assert "access-control-allow-origin" not in listing.headers
+            rebound = httpx.get(server.base_url, headers={"Host": "page.example"}, trust_env=False)
+            assert rebound.status_code == httpx.codes.FORBIDDEN
 
 
 class Cluster(Use):

@@ -2,7 +2,9 @@
 
 import re
 import shutil
+import subprocess
 from collections.abc import Callable, Iterator
+from fnmatch import fnmatch
 from pathlib import Path
 
 import jwt
@@ -310,8 +312,30 @@ def test_mlflow_accepts_only_the_origins_of_the_site(settings) -> None:
     settings.DMS_PUBLIC_URL, settings.DMS_APPS_DOMAIN = "https://dms.example.org", "apps.example.org"
     ada = person()
     text = call(ada, "plan/template", Name="mlflow")["Ensemble"]
-    *_, script, origins = parse_ensemble(text).require_ensemble().allocations["main"].workload.cmd
+    *_, script, origins, _ = parse_ensemble(text).require_ensemble().allocations["main"].workload.cmd
     assert '--cors-allowed-origins "http://*.localhost:*,$0"' in script
     assert origins == "https://*.apps.example.org"
     call(ada, "new", Ensemble=text)
     assert call(ada, "plan/template", Name="mlflow", Update=True)["Ensemble"] == text
+
+
+def test_mlflow_answers_under_no_name_that_a_stranger_could_register(settings) -> None:
+    settings.DMS_PUBLIC_URL, settings.DMS_APPS_DOMAIN = "https://dms.example.org", "apps.example.org"
+    values = {"web_origins": "https://runs.example.com"}
+    text = call(person(), "plan/template", Name="mlflow", Values=values)["Ensemble"]
+    shell, option, script, *arguments = (
+        parse_ensemble(text).require_ensemble().allocations["main"].workload.cmd
+    )
+    printing = script.replace("exec mlflow", "printf '%s\\n'").replace("/data/mlflow.db", "/missing")
+    words = subprocess.check_output([shell, option, printing, *arguments], text=True).split()
+    patterns = words[words.index("--allowed-hosts") + 1].split(",")
+    own = [
+        "mlflow.apps.example.org",
+        "dms.example.org",
+        "runs.example.com",
+        "mlflow.localhost:8765",
+        "main:5000",
+    ]
+    own += ["main.internal:5000", "127.0.0.1:15000", "192.168.1.20", "[::1]:5000"]
+    foreign = ["page.example:5000", "page.example:80", "10.0.0.1.example", "localhost.example:5000"]
+    assert [host for host in own + foreign if any(fnmatch(host, pattern) for pattern in patterns)] == own
