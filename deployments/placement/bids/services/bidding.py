@@ -12,6 +12,7 @@ from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason
 from capabilities.selectors import get_site_identity
+from deployments.placement.bids.rules.location import is_at_location, may_be_rejected
 from deployments.placement.bids.rules.request import (
     RequestedEnsemble,
     RequestedNode,
@@ -30,7 +31,6 @@ from deployments.spec.ensemble.unsupported_fields import UNSUPPORTED_VOLUME_TYPE
 from deployments.spec.ensemble.workload.options import parse_platform_architecture
 from deployments.spec.ensemble.workload.virtual_machine import ALONE, KVM, UEFI
 from node.allowance.services import build_allowance_hint, load_allowance_names
-from node.capability.rules.location import normalize_continent
 from node.capability.services import describe_location_source, place_of
 from node.firewall.decline_reasons import list_firewall_decline_reasons
 from node.machine.rules.engines import ENGINE_LIMITATIONS
@@ -256,27 +256,15 @@ def _check_platforms(node: Node, requested_node: RequestedNode) -> Iterator[Reas
             )
 
 
-def _normalize_location(key: str, value: object) -> str:
-    return normalize_continent(str(value)) if key == "continent" else str(value)
-
-
 def list_location_mismatches(node: Node, name: str, constraint: Mapping[str, Any]) -> Sequence[Reason]:
     """Return why the place of a node does not meet the `location` of the ensemble node `name`."""
     place = place_of(node)
-
-    def satisfies(item: Mapping[str, Any]) -> bool:
-        return all(
-            str(place.get(key, "")).lower() == _normalize_location(key, value).lower()
-            for key, value in item.items()
-            if value
-        )
-
     here = (
         ", ".join(str(value) for value in place.values() if value)
         or f"unknown: {describe_location_source(node)['detail']}"
     )
     accept, reject = constraint.get("accept") or [], constraint.get("reject") or []
-    if accept and not any(satisfies(item) for item in accept):
+    if accept and not any(is_at_location(place, rule) for rule in accept):
         return [
             Reason(
                 "location",
@@ -287,7 +275,7 @@ def list_location_mismatches(node: Node, name: str, constraint: Mapping[str, Any
                 hint=f"the machine's owner sets its location: {DMS} machines capability --location",
             )
         ]
-    if any(satisfies(item) for item in reject):
+    if any(is_at_location(place, rule) for rule in reject):
         return [
             Reason(
                 "location",
@@ -296,6 +284,17 @@ def list_location_mismatches(node: Node, name: str, constraint: Mapping[str, Any
                 needed="a place that is not rejected",
                 available=here,
                 hint="leave this place out of location.reject",
+            )
+        ]
+    if may_be_rejected(place, reject):
+        return [
+            Reason(
+                "location",
+                "this machine may be at a place that the deployment rejects",
+                f"nodes.{name}.location.reject",
+                needed="a location that rules out the rejected places",
+                available=here,
+                hint=f"the machine's owner sets its location: {DMS} machines capability --location",
             )
         ]
     return []

@@ -18,6 +18,7 @@ from deployments.billing.cost.services.coverage import ContractCoverage, Contrac
 from deployments.lifecycle.rights.services import resolve_container_rights
 from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Bid, BidRequest, Deployment, Part
+from deployments.placement.bids.rules.location import may_be_rejected
 from deployments.placement.bids.rules.request import (
     RequestedEnsemble,
     explain_unknown_feature,
@@ -287,6 +288,10 @@ def record_site_bids(request: BidRequest, peer: Peer, document: Any) -> None:
     allowed = resolve_deployment_sites(request.deployment) if request.deployment else AllowedSites()
     problems: list[str] = []
     names = {item["V1"]["NodeID"]: item["V1"].get("Peer", "") for item in request.request["Request"]}
+    rejected = {
+        item["V1"]["NodeID"]: (item["V1"].get("Location") or {}).get("reject") or ()
+        for item in request.request["Request"]
+    }
     keys, providers = map_peer_signing_keys(peer), ContractProviders(parse_contract_dids(request.request))
     ensemble = load_version_ensemble(request.deployment.version_id) if request.deployment else Ensemble()
     restoring = {name for name, spec in ensemble.nodes.items() if spec.restores}
@@ -321,6 +326,12 @@ def record_site_bids(request: BidRequest, peer: Peer, document: Any) -> None:
         pinned = bool(names[response.ensemble_node])
         if not pinned and response.ensemble_node in restoring:
             problems.append(OWN_MACHINES)
+            continue
+        # Earlier releases let a machine without a location pass.
+        if not (response.reasons or pinned) and may_be_rejected(
+            response.location, rejected[response.ensemble_node]
+        ):
+            problems.append("its machine may be at a place that the deployment rejects")
             continue
         if not response.reasons and (
             reason := providers.explain_barred_bid(peer.did, response.terms.contract, pinned=pinned)

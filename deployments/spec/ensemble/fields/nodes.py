@@ -146,7 +146,9 @@ class LocationSpec(Spec):
         field_types.record_list(LocationRule), "run only in these locations", always=True
     )
     reject: tuple[LocationRule, ...] = declare_field(
-        field_types.record_list(LocationRule), "never run in these locations", always=True
+        field_types.record_list(LocationRule),
+        "never run in these locations, nor on a machine whose location is too vague to tell",
+        always=True,
     )
 
     def check_and_normalize(self, reader: FieldReader) -> Self:

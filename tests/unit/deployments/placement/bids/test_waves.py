@@ -243,7 +243,7 @@ def test_silent_sampled_site_is_listed_as_unanswered_and_a_bidder_is_not(request
 
 
 @pytest.mark.django_db
-def test_bid_for_a_node_pinned_elsewhere_or_excluding_the_bidder_is_ignored(
+def test_bid_for_a_node_pinned_elsewhere_or_excluding_the_bidder_or_its_place_is_ignored(
     request_row: BidRequest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     peer = site()
@@ -259,6 +259,11 @@ def test_bid_for_a_node_pinned_elsewhere_or_excluding_the_bidder_is_ignored(
     rounds.record_site_bids(request_row, peer, {"Bids": [answer]})
     request_row.refresh_from_db()
     assert "excludes it" in request_row.unanswered[peer.did]
+    said.location, said.reasons, request_row.request["PeerExclusion"] = {}, (), []
+    request_row.request["Request"][0]["V1"]["Location"] = {"reject": [{"continent": "Europe"}]}
+    rounds.record_site_bids(request_row, peer, {"Bids": [answer]})
+    request_row.refresh_from_db()
+    assert "may be at a place" in request_row.unanswered[peer.did]
     assert not Bid.objects.filter(node__site=peer.did).exists()
 
 

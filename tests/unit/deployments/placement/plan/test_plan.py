@@ -330,3 +330,21 @@ def test_busy_machine_loses_to_an_idle_one_but_still_takes_work(node: Node, alic
     Node.objects.filter(pk=idle.pk).update(draining_at=idle.created_at)
     (placed,) = ask(node, alice, tree)["placements"]
     assert placed["peer"] == node.name
+
+
+@pytest.mark.parametrize(
+    ("place", "passes"),
+    [
+        ({}, False),
+        ({"continent": "Europe"}, False),
+        ({"continent": "Asia"}, True),
+        ({"continent": "Europe", "country": "FR"}, True),
+    ],
+)
+def test_machine_passes_a_reject_only_if_its_location_rules_it_out(node, alice, place, passes) -> None:
+    tree = factories.make_ensemble({"one": sized(0.1)})
+    tree["nodes"]["here"]["location"] = {"reject": [{"continent": "Europe", "country": "DE"}]}
+    Node.objects.filter(pk=node.pk).update(location=place)
+    node.refresh_from_db()
+    checks = {item["check"] for item in ask(node, alice, tree)["reasons"]}
+    assert checks == (set() if passes else {"location"})
