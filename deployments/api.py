@@ -446,7 +446,7 @@ class DeploymentViewSet(PredecessorNamesMixin, BehaviorViewSet, viewsets.ReadOnl
         "partial_update": BehaviorAction("/dms/node/deployment/team"),
         "destroy": BehaviorAction("/dms/node/deployment/delete"),
     }
-    addressed = ("id",)
+    addressed = ("id", "found_by")
     serializer_class = DeploymentSerializer
     queryset = Deployment.objects.none()
     # A last part `events` is the action, so that name needs `events/?owner=`.

@@ -376,12 +376,12 @@ class Client:
         if not name.rpartition("/")[2].strip("."):
             raise InvalidArgument(f"{name!r} is not the name or the id of a job")
         document = self._session.deployment(name)
-        return Job(self._session, document["id"], document)
+        return Job(self._session, document["id"], document, found_by=name)
 
     @add_hints_to_refusals()
     def get_array(self, name: str) -> JobArray:
         """Return the array with this name or id."""
-        return JobArray(self._session, fetch_array_info(self._session, name, Limit=0)["Array"])
+        return JobArray(self._session, fetch_array_info(self._session, name, Limit=0)["Array"], found_by=name)
 
     @add_hints_to_refusals()
     def list(self, *, include_ended: bool = False, search: str = "") -> builtins.list[Job]:

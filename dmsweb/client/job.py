@@ -43,11 +43,13 @@ class Job:
         document: answers.Deployment | None = None,
         *,
         past_attempts: Mapping[str, int] | None = None,
+        found_by: str = "",
     ) -> None:
         self.id = job_id
         self._session = session
         self._document = document
         self._past_attempts = past_attempts
+        self._found_by = found_by
 
     def __repr__(self) -> str:
         details = f" {self.name!r} {self.state}" if self._document else ""
@@ -278,9 +280,13 @@ class Job:
         raise WaitTimeout(self)
 
     def delete(self, *, stop: bool = False) -> None:
-        """Delete the ended job with its log and its results; with `stop`, stop it first. Its volumes stay."""
+        """Delete the ended job with its log and its results; with `stop`, stop it first. Its volumes stay.
+
+        Another person's job is refused if `Client.get` has found it by its name alone.
+        """
+        request = {"ID": self.id, "FoundBy": self._found_by}
         if stop:
             # Nothing is stopped for somebody who may not delete it.
-            self._session.call("/dms/node/deployment/delete", {"ID": self.id, "DryRun": True})
+            self._session.call("/dms/node/deployment/delete", {**request, "DryRun": True})
             self.stop()
-        self._session.call("/dms/node/deployment/delete", {"ID": self.id})
+        self._session.call("/dms/node/deployment/delete", request)

@@ -43,10 +43,11 @@ class JobArray:
     The properties show it as it was last read. `refresh`, `wait` and `stop` read it again.
     """
 
-    def __init__(self, session: SiteSession, info: answers.ArrayView) -> None:
+    def __init__(self, session: SiteSession, info: answers.ArrayView, *, found_by: str = "") -> None:
         self.id = info["ID"]
         self.info = info
         self._session = session
+        self._found_by = found_by
 
     def __repr__(self) -> str:
         return f"<JobArray {self.id[:8]} {self.name!r} {format_array_progress(self.info)}>"
@@ -134,11 +135,17 @@ class JobArray:
             return self.wait(timeout, check=False) if wait else self.refresh()
 
     def delete(self, *, stop: bool = False) -> None:
-        """Delete the ended array with its logs and results; with `stop`, stop it first."""
-        if stop:
-            self.stop()
+        """Delete the ended array with its logs and results; with `stop`, stop it first.
+
+        Another person's array is refused if `Client.get_array` has found it by its name alone.
+        """
+        request = {"ID": self.id, "FoundBy": self._found_by}
         try:
-            self._session.call("/dms/node/deployment/array/delete", {"ID": self.id}, timeout_s=DELETE_S)
+            self._session.call("/dms/node/deployment/array/delete", request, timeout_s=DELETE_S)
         except Refusal as refusal:
-            if refusal.code != "already_deleted":  # by this very request, before the site crashed
+            # The first try comes before the stop, so nothing is stopped for somebody who may not delete it.
+            if stop and refusal.code == "array_not_ended":
+                self.stop()
+                self.delete()
+            elif refusal.code != "already_deleted":  # by this very request, before the site crashed
                 raise

@@ -38,6 +38,12 @@ class DeleteRequest(Message):
     """A deployment, by id or name. The original calls the field `orchestrator_id`."""
 
     id: str = Field(alias="ID", validation_alias=AliasChoices("ID", "orchestrator_id"))
+    found_by: str = Field(
+        "",
+        alias="FoundBy",
+        max_length=300,
+        description="The name by which the id was found. A bare name deletes only the caller's own.",
+    )
     with_volumes: bool = Field(
         False,
         alias="WithVolumes",
@@ -135,8 +141,7 @@ class PruneResponse(Message):
 def deployment_delete(call: Call, request: DeleteRequest) -> DeleteResponse:
     """Delete an ended deployment with its logs and timeline; a tombstone of each allocation stays."""
     deployment = deployment_get(call.invoker, request.id, to=call.path)
-    if call.source == "cli":  # people repeat commands, whereas programs rely on the REST API's rule for names
-        require_owner_in_name(call.invoker, request.id, deployment.owner, deployment.name)
+    require_owner_in_name(call.invoker, request.found_by or request.id, deployment.owner, deployment.name)
     require_not_array_task(deployment, f"{DMS} deployments array delete deletes it with its array")
     one_offs, leftovers = [], []
     if request.with_volumes:

@@ -89,7 +89,7 @@ class ArrayViewSet(PredecessorNamesMixin, BehaviorViewSet, viewsets.ReadOnlyMode
         "retry": BehaviorAction(f"{PATH}/retry"),
         "destroy": BehaviorAction(f"{PATH}/delete"),
     }
-    addressed = ("id",)
+    addressed = ("id", "found_by")
     serializer_class = ArraySerializer
     queryset = Array.objects.none()
     lookup_value_regex = NAME_LOOKUP

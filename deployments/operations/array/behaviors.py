@@ -182,15 +182,15 @@ def _resize_ensemble(array: Array, request: messages.RetryRequest) -> SubmittedF
 
 @behavior(
     f"{PATH}/delete",
-    request=messages.ArrayRequest,
+    request=messages.DeleteArrayRequest,
     response=messages.ArrayResponse,
     changes=True,
     audit="delete the array {ID}",
 )
-def array_delete(call: Call, request: messages.ArrayRequest) -> messages.ArrayResponse:
+def array_delete(call: Call, request: messages.DeleteArrayRequest) -> messages.ArrayResponse:
     """Delete an ended array with the logs and results of its tasks."""
     array = get_array(call.invoker, request.id, to=call.path)
-    require_owner_in_name(call.invoker, request.id, array.owner, array.name)
+    require_owner_in_name(call.invoker, request.found_by or request.id, array.owner, array.name)
     delete_array(array, actor=call.invoker.did)
     return messages.ArrayResponse(array=_serialize_array(array, call.invoker))
 

@@ -131,6 +131,17 @@ class ArrayRequest(Message):
     id: str = Field(alias="ID", max_length=300, description="Its id or name.")
 
 
+class DeleteArrayRequest(ArrayRequest):
+    """An array that has ended."""
+
+    found_by: str = Field(
+        "",
+        alias="FoundBy",
+        max_length=300,
+        description="The name by which the id was found. A bare name deletes only the caller's own.",
+    )
+
+
 class RetryRequest(ArrayRequest):
     """An array whose failed and cancelled tasks are to run again, perhaps with another size for each allocation."""
 

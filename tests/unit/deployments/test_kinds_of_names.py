@@ -22,6 +22,7 @@ from deployments.storage.volume.messages import VolumeInfoRequest
 from dmsweb.cli.common import signing
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.files.volume_backups import restore
+from dmsweb.client import Client
 from node.actors.invocation import invoke
 from node.actors.registry import Call
 from node.models import Node, Peer, Snapshot, Volume
@@ -131,13 +132,30 @@ def test_name_resolves_to_the_callers_own_object_or_the_only_match(scene, kind):
         ("Volume", "/dms/node/volume/delete", "Name"),
     ],
 )
-def test_bare_name_deletes_nothing_of_another_person(scene, kind, path, field):
+@pytest.mark.parametrize("source", ["cli", "rest"])
+def test_bare_name_deletes_nothing_of_another_person(scene, kind, path, field, source):
     add, find = OWNED[kind]
     add(scene, scene.alice)
     with pytest.raises(Refusal) as caught:
-        invoke(identity=scene.root, path=path, payload={field: NAME}, source="cli")
+        invoke(identity=scene.root, path=path, payload={field: NAME}, source=source)
     assert caught.value.hint == f"if you mean theirs, write alice/{NAME}"
     assert find(scene.root, NAME).owner == scene.alice
+
+
+@pytest.mark.parametrize("kind", ["Array", "Deployment"])
+def test_python_api_neither_stops_nor_deletes_what_a_bare_name_has_found(scene, kind):
+    add, find = OWNED[kind]
+    add(scene, scene.alice)
+    key = find(scene.root, NAME).pk
+    client = Client.__new__(Client)
+    client._session = SimpleNamespace(
+        deployment=lambda name: {"id": key},
+        call=lambda path, payload, **_: invoke(
+            identity=scene.root, path=path, payload=payload, source="rest"
+        ).model_dump(mode="json", by_alias=True),
+    )
+    with pytest.raises(Refusal, match="this one belongs to alice"):
+        (client.get_array if kind == "Array" else client.get)(NAME).delete(stop=True)
 
 
 def test_bare_name_replaces_no_volume_of_another_person(scene):
