@@ -1,4 +1,4 @@
-"""Reads the variables of `--env`, and the env files of `--env-file` and `--secret`."""
+"""Reads the variables of `--env`, and the files of `--env-file`."""
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -50,13 +50,8 @@ def _escape_secret_references(value: str) -> str:
     )
 
 
-def read_env_file(
-    path: Path, environ: Mapping[str, str], *, has_secrets: bool = False
-) -> tuple[dict[str, str], set[str]]:
-    """Return the variables of a file, and the names that its values use but that are not set. Raises EnvFileError.
-
-    With `has_secrets`, an error quotes no text of the file.
-    """
+def read_env_file(path: Path, environ: Mapping[str, str]) -> tuple[dict[str, str], set[str]]:
+    """Return the variables of a file, and the names that its values use but that are not set. Raises EnvFileError."""
     report, unset = ProblemReport(), set[str]()
     try:
         data = read_source_file(path, report, max_bytes=NUMBERS.ensemble_max_bytes)
@@ -71,8 +66,6 @@ def read_env_file(
     try:
         return read_dotenv(text, environ, unset), unset
     except DotenvSyntaxError as error:
-        if has_secrets:
-            raise _build_line_error(path, error.line, "it is not NAME=VALUE") from None
         raise _build_line_error(path, error.line, str(error), error.hint) from None
 
 

@@ -1,6 +1,7 @@
 """`run --secret NAME`: gives a job a variable of this computer as a secret."""
 
 import base64
+import io
 import os
 import re
 from collections.abc import Iterable, Mapping
@@ -8,13 +9,15 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+lazy from dotenv.main import resolve_variables
+lazy from dotenv.parser import parse_stream
+
 from capabilities.rules.variables import drop_variables
 from deployments.spec.formats.compose_names import DOTENV
 from dmsweb.client.errors import InvalidArgument
 from dmsweb.client.session import SiteSession
 from dmsweb.client.single_task import SingleTask
 from node.machine.rules.executors import get_abilities
-lazy from dmsweb.client.env_files import EnvFileError, read_env_file
 
 _VARIABLE_NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,79}")
 
@@ -41,20 +44,26 @@ def read_secret_values(names: Iterable[str], project: Path | str | None) -> dict
 
 
 def _read_dotenv_value(path: Path, name: str) -> str:
+    """Return what `load_dotenv()` would give a script. No error quotes the file, whose text is secret."""
     if not path.is_file():  # a folder of this name is a virtual environment
         return ""
     try:
-        variables, unset = read_env_file(path, os.environ, has_secrets=True)
-        # In `pa$sword`, an unset variable would silently shorten the value. Those of other lines do no harm.
-        all_set = {**os.environ, **dict.fromkeys(unset - {name}, "?")}
-        with_all_set, _ = read_env_file(path, all_set, has_secrets=True)
-    except EnvFileError as error:
-        raise InvalidArgument(f"--secret {name}: {error}") from None
-    if variables.get(name, "") != with_all_set.get(name, ""):
+        text = path.read_text(encoding="utf-8-sig")
+    except OSError as error:
+        raise InvalidArgument(f"--secret {name}: {path}: {error.strerror}") from None
+    except UnicodeDecodeError:
+        raise InvalidArgument(f"--secret {name}: {path} is no UTF-8 text; save it as that") from None
+    bindings = list(parse_stream(io.StringIO(text)))
+    assignments = [(binding.key, binding.value) for binding in bindings if binding.key]
+    if value := resolve_variables(assignments, override=False).get(name):
+        return value
+    # The library skips such lines, and one of them may have been meant for this variable.
+    if invalid := next((binding.original for binding in bindings if binding.error), None):
+        line = invalid.line + invalid.string.removesuffix(invalid.string.lstrip()).count("\n")
         raise InvalidArgument(
-            f"--secret {name}: its value in {path} has a $ that names no variable; put it in single quotes"
+            f"--secret {name}: it has no value in {path}, whose line {line} is not NAME=VALUE"
         )
-    return variables.get(name, "")
+    return ""
 
 
 def add_secrets(session: SiteSession, task: SingleTask, values: Mapping[str, str]) -> SingleTask:

@@ -21,6 +21,7 @@ DEPENDENCIES: Final = {
     "click": "click",
     "cronsim": "cronsim",
     "cryptography": "cryptography",
+    "dotenv": "python-dotenv",
     "nacl": "pynacl",
     "packaging": "packaging",
     "pathspec": "pathspec",
