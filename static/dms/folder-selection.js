@@ -26,7 +26,7 @@ function indexEntries(entries) {
     }
     if (file) files.set(path, file);
   }
-  return { files, listings };
+  return { files, listings, searched: new Set() };
 }
 
 async function sendQuery(query) {
@@ -52,16 +52,50 @@ function readAsBase64(file, path) {
   });
 }
 
+// Visits many entries, with a limited number of reads at a time.
+async function forEachAtOnce(entries, visit) {
+  const waiting = [...entries];
+  const visitRest = async () => {
+    while (waiting.length) await visit(waiting.pop());
+  };
+  await Promise.all(Array.from({ length: READS_AT_ONCE }, visitRest));
+}
+
+// Returns one character for each byte, up to the first null byte, as the site's expressions expect.
+async function readText(file, maxBytes) {
+  return new TextDecoder("latin1").decode(await file.slice(0, maxBytes).arrayBuffer()).split("\0", 1)[0];
+}
+
+function isOmitted(steps, omitted) {
+  return steps.some((_, last) => omitted.has(steps.slice(0, last + 1).join("/")));
+}
+
+// Searches the small files that would travel for keys and tokens, each only once. Returns whether there are new ones.
+async function findKeys(query, answer, { files, searched }) {
+  const omitted = new Set(answer.omissions.map(({ path }) => path));
+  const pattern = new RegExp(answer.key_pattern);
+  let hasKeys = false;
+  await forEachAtOnce(files, async ([path, file]) => {
+    if (file.size > answer.check_bytes || searched.has(path) || isOmitted(path.split("/"), omitted)) return;
+    if (pattern.test(await readText(file, answer.check_bytes))) query.has_credentials[path] = hasKeys = true;
+    searched.add(path);
+  });
+  return hasKeys;
+}
+
 // Completes the query until the site can name the paths that stay at home.
-async function fetchOmissions(query, { files, listings }) {
+async function fetchOmissions(query, index) {
+  const { files, listings } = index;
   for (;;) {
     const answer = await sendQuery(query);
-    if (![answer.to_list, answer.to_read, answer.to_check].some((paths) => paths.length)) return answer.omissions;
+    const isComplete = ![answer.to_list, answer.to_read, answer.to_check].some((paths) => paths.length);
+    if (isComplete && !(await findKeys(query, answer, index))) return answer.omissions;
     for (const folder of answer.to_list) query.listings[folder] = [...listings.get(folder)];
     for (const path of answer.to_read) query.ignore_files[path] = files.has(path) ? await readAsBase64(files.get(path).slice(0, READ_MAX_BYTES), path) : null;
-    const pattern = new RegExp(answer.credential_pattern, "i");
+    const patterns = [new RegExp(answer.credential_pattern, "i"), new RegExp(answer.key_pattern)];
     for (const path of answer.to_check) {
-      query.has_credentials[path] = pattern.test(await files.get(path).slice(0, answer.check_bytes).text());
+      const text = await readText(files.get(path), answer.check_bytes);
+      query.has_credentials[path] = patterns.some((pattern) => pattern.test(text));
     }
   }
 }
@@ -107,10 +141,9 @@ export function createSelector(entries, { isUpload, name }) {
     }
     for (const { path } of credentials) declined.add(path);
     const omitted = new Set(omissions.map(({ path }) => path));
-    const isOmitted = ({ steps }) => steps.some((_, last) => omitted.has(steps.slice(0, last + 1).join("/")));
     const named = omissions.filter(({ path }) => !path.endsWith("__pycache__"));
     return {
-      sent: entries.filter((entry) => !isOmitted(entry)),
+      sent: entries.filter(({ steps }) => !isOmitted(steps, omitted)),
       note: named.length ? `stayed at home: ${formatOmissions(named)}` : "",
     };
   };
@@ -118,13 +151,9 @@ export function createSelector(entries, { isUpload, name }) {
 
 // Gives each entry a `mode`. Browsers know none, so the content of a file says whether it is executable.
 export async function assignModes(entries) {
-  const waiting = entries.filter((entry) => !entry.mode);
-  const assignRest = async () => {
-    for (let entry = waiting.pop(); entry; entry = waiting.pop()) {
-      const start = await entry.file?.slice(0, 4).text();
-      const isExecutable = !entry.file || EXECUTABLE_STARTS.some((magic) => start.startsWith(magic));
-      entry.mode = isExecutable ? 0o755 : 0o644;
-    }
-  };
-  await Promise.all(Array.from({ length: READS_AT_ONCE }, assignRest));
+  await forEachAtOnce(entries.filter((entry) => !entry.mode), async (entry) => {
+    const start = await entry.file?.slice(0, 4).text();
+    const isExecutable = !entry.file || EXECUTABLE_STARTS.some((magic) => start.startsWith(magic));
+    entry.mode = isExecutable ? 0o755 : 0o644;
+  });
 }

@@ -41,7 +41,9 @@ def test_job_starts_from_the_first_screen_and_ignored_files_stay_behind(
     (folder / ".dockerignore").write_text("a.txt\n")
     (folder / ".env").write_text("PASSWORD=1")
     (folder / "data" / "raw").write_text("ignored")
-    write_files(folder, {".gitignore": "notes", "notes": "", ".venv/pyvenv.cfg": ""})
+    write_files(
+        folder, {".gitignore": "notes", "notes": "-----BEGIN PRIVATE KEY-----", ".venv/pyvenv.cfg": ""}
+    )
     page = window.open("/")
     page.get_by_role("link", name="Run a job").click()
     for label in ("Choose a folder", "Command", "Results", "Any GPU"):
@@ -108,16 +110,19 @@ def test_folder_chosen_in_the_browser_appears_in_the_container(window: Visitor, 
     page.get_by_text("More options").click()
     (folder / ".env").write_text("PASSWORD=1")
     (folder / ".npmrc").write_text("//registry.example.org/:_authToken=made-up")
+    (folder / "laptop").write_text("-----BEGIN OPENSSH PRIVATE KEY-----")
     page.set_input_files("#folder-input", folder)
     expect(page.get_by_role("dialog", name="Send credentials?")).to_contain_text(
-        "The folder has .env, .npmrc."
+        "The folder has .env, .npmrc, laptop."
     )
     page.get_by_role("button", name="Leave them out").click()
-    expect(page.locator("#folder-state")).to_contain_text("with 2 files; stayed at home: .env, .npmrc.")
+    expect(page.locator("#folder-state")).to_contain_text(
+        "with 2 files; stayed at home: .env, .npmrc, laptop."
+    )
     page.set_input_files("#folder-input", folder)
     page.get_by_role("button", name="Send them").click()
     expect(page.locator("#folder-state")).to_have_text(
-        "my project is at /work in the container, with 4 files"
+        "my project is at /work in the container, with 5 files"
     )
     page.get_by_role("button", name="Edit as text").click()
     expect(page.locator("#verdict")).to_have_text("valid")
@@ -126,6 +131,7 @@ def test_folder_chosen_in_the_browser_appears_in_the_container(window: Visitor, 
     # Dropped from a file manager, with its empty folder.
     (folder / ".env").unlink()
     (folder / ".npmrc").unlink()
+    (folder / "laptop").unlink()
     (folder / "a.txt").write_text("changed\n")
     os.utime(folder / "a.txt", (1_600_000_000, 1_600_000_000))
     page.locator("#folder-zone").scroll_into_view_if_needed()

@@ -10,13 +10,14 @@ from deployments.models import Allocation, Deployment, Wait
 from deployments.spec.ensemble.document import deserialize_ensemble
 from deployments.spec.ensemble.job_defaults import GETS_PRIVATE_RESULTS, RUN_FOLDER, SINGLE_JOB_NAME
 from deployments.spec.ensemble.model import Ensemble
+from deployments.spec.formats.selection.local_git_rules import LocalGitRules
 
 
 class UploadUpdater(Protocol):
     """Applies the changes that jobs have made to their uploads, in this order, to another upload."""
 
     def __call__(
-        self, owner: Identity, digest: str, jobs: Sequence[Allocation], *, adds_private: bool
+        self, owner: Identity, digest: str, jobs: Sequence[Allocation], *, git_rules: LocalGitRules | None
     ) -> str:
         """Return the digest of the updated upload."""
 
@@ -59,9 +60,11 @@ def update_upload(
     if not jobs:
         return ensemble
     spec = ensemble.allocations[SINGLE_JOB_NAME]
-    adds_private = GETS_PRIVATE_RESULTS in ensemble.metadata
+    git_rules = (
+        None if GETS_PRIVATE_RESULTS in ensemble.metadata else LocalGitRules.from_metadata(ensemble.metadata)
+    )
     files = tuple(
-        replace(file, bundle=update(owner, file.bundle, jobs, adds_private=adds_private))
+        replace(file, bundle=update(owner, file.bundle, jobs, git_rules=git_rules))
         if file.bundle and file.path == spec.keep_changes
         else file
         for file in spec.workload.files

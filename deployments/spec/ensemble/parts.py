@@ -14,6 +14,7 @@ from deployments.spec.ensemble.model import (
     SupervisorSpec,
     Timing,
 )
+from deployments.spec.formats.selection.local_git_rules import LOCAL_GIT_RULES
 from node.machine.rules.binding import is_loopback
 
 
@@ -57,8 +58,10 @@ def extract_ensemble_part(ensemble: Ensemble, names: Collection[str]) -> Ensembl
         ensemble,
         nodes=nodes,
         allocations=allocations,
-        # A path on the person's computer is not the provider's business.
-        metadata={key: value for key, value in ensemble.metadata.items() if key != RUN_FOLDER},
+        # Paths on the person's computer are not the provider's business.
+        metadata={
+            key: value for key, value in ensemble.metadata.items() if key not in (RUN_FOLDER, LOCAL_GIT_RULES)
+        },
         edges=(),
         exclude_peers=(),
         site="",

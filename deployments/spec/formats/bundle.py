@@ -53,13 +53,17 @@ ChunkLoader = Callable[[str], bytes]
 
 @dataclass(frozen=True, slots=True)
 class Bundle:
-    """The first document of a bundle. `origin` is the repository from which the site has fetched it."""
+    """The first document of a bundle. `origin` is the repository from which the site has fetched it.
+
+    A tar archive arrives without a selection. If it has `credentials`, which names some, only parts of it may travel.
+    """
 
     type: str
     entries: int
     size: int
     list: tuple[str, ...]
     origin: Repository | None = None
+    credentials: tuple[str, ...] = ()
 
     def document(self) -> bytes:
         """Return its bytes, whose hash is the digest of the bundle."""
@@ -67,6 +71,8 @@ class Bundle:
         if self.origin is not None:
             include = {} if self.origin.include is None else {"include": self.origin.include}
             body["git"] = {"address": self.origin.address, "dockerfile": self.origin.dockerfile, **include}
+        if self.credentials:
+            body["credentials"] = self.credentials
         return json.dumps({"V1": body}, separators=(",", ":")).encode()
 
     @property
@@ -80,7 +86,12 @@ class Bundle:
         try:
             body = json.loads(data)["V1"]
             bundle = cls(
-                body["type"], body["entries"], body["bytes"], tuple(body["list"]), _parse_origin(body)
+                body["type"],
+                body["entries"],
+                body["bytes"],
+                tuple(body["list"]),
+                _parse_origin(body),
+                tuple(map(str, body.get("credentials", ()))),
             )
             numbers = all(
                 type(number) is int and 0 <= number <= SIZE_MAX for number in (bundle.entries, bundle.size)

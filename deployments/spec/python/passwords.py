@@ -26,7 +26,7 @@ def list_files_to_send(project: Project, included: Set[Path]) -> list[Path]:
     files = []
     for file in project.list_required_files():
         text = "" if file in included else project.tree.read_text(file.parent, file.name)
-        if file.name == UV_SETTINGS and has_credential_content(text.encode()):
+        if file.name == UV_SETTINGS and has_credential_content(file.name, text.encode()):
             text = _list_searched_addresses(text)
         else:
             files.append(file)

@@ -2,11 +2,12 @@
 
 import posixpath
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 
 from capabilities.config.numbers import NUMBERS
 from deployments.access.worker_interfaces import FileStore
+from deployments.spec.dockerfile.copied_paths import filter_copied
 from deployments.spec.formats.bundle import Bundle, split_into_chunks
 from deployments.spec.formats.entries import (
     FILE,
@@ -16,19 +17,38 @@ from deployments.spec.formats.entries import (
     decode_file_name,
     describe_link_escape,
 )
-from deployments.spec.formats.ignore import IgnoreRules
-from deployments.storage.files.services import LINKS_MAX
+from deployments.spec.formats.ignore import DMSIGNORE, DOCKERIGNORE
+from deployments.spec.formats.selection.credentials import is_credential_path
+from deployments.spec.formats.selection.model import Omission, Purpose, SelectionRequest
+from deployments.spec.formats.selection.select import select_files
+from deployments.storage.files.archive_credentials import list_named_exceptions, refuse_credentials
+from deployments.storage.files.committed_folder import LINKS_MAX, CommittedFolder
+
+
+class _Subfolder(CommittedFolder):
+    """A part of an upload. Its ignore files may be links to other parts."""
+
+    def __init__(
+        self, store: FileStore, entries: Iterable[BundleEntry], read_file: Callable[[str], bytes | None]
+    ) -> None:
+        super().__init__(store, entries)
+        self._read_file = read_file
+
+    def read_ignore_file(self, path: str) -> bytes | None:
+        return self._read_file(path)
 
 
 class UploadedFolder:
-    """Implements the translator's `ProjectFolder` for a bundle."""
+    """Implements the translator's `ProjectFolder` for a bundle. Mounts and builds follow the rules of `deploy`."""
 
     def __init__(self, store: FileStore, digest: str) -> None:
-        self._store = store
+        self._store, self._digest = store, digest
+        self._has_credentials = bool(store.read_bundle(digest).credentials)
         self._entries = list(store.read_entries(digest))
         self._by_path = {decode_file_name(entry.path): entry for entry in self._entries}
         # By path and Dockerfile, which only a build context has.
-        self._packed: dict[tuple[str, str | None], str] = {(".", None): digest}
+        self._packed: dict[tuple[str, str | None], str] = {}
+        self._withheld: dict[tuple[str, str], list[Omission]] = {}
 
     def read_bytes(self, name: str) -> bytes | None:
         """Return the content of a file; None if there is none, or it is larger than an ensemble."""
@@ -70,24 +90,55 @@ class UploadedFolder:
         return posixpath.normpath(posixpath.join("/repository", self._follow_links(name)))
 
     def pack_path(self, name: str) -> str:
-        """Return the digest of a new bundle with only this file or folder."""
+        """Return the digest of a bundle with only this file or folder. Raises Refusal if it would lack a credential."""
         path = self._follow_links(name)
         if (path, None) not in self._packed:
-            self._packed[path, None] = self._store_bundle(self._iter_subtree(path))
+            entries = list(self._iter_subtree(path))
+            if entries[0].type != FILE:  # a single file has been named, so it always travels
+                entries, withheld = self._select_entries(
+                    path, entries, SelectionRequest(purpose=Purpose.COPY)
+                )
+                remedy = f"name them in {posixpath.normpath(f'{path}/{DMSIGNORE}')}"
+                refuse_credentials(
+                    f"the mounted folder {name} has", _list_paths(path, withheld), remedy=remedy
+                )
+            is_whole = path == "." and len(entries) == len(self._entries) and not self._has_credentials
+            self._packed[path, None] = self._digest if is_whole else self._store_bundle(entries)
         return self._packed[path, None]
 
     def pack_build_context(self, name: str, dockerfile: str, *, inline: str = "") -> str:
         """Return that of a build context. It has no times and no ignored files, so that those cause no new build."""
         path = self._follow_links(name)
         if (path, dockerfile) not in self._packed:
-            ignored = IgnoreRules.for_build(
-                lambda file: self.read_bytes(posixpath.join(path, file)), dockerfile
+            request = SelectionRequest(purpose=Purpose.BUILD, dockerfile=dockerfile)
+            entries, self._withheld[path, dockerfile] = self._select_entries(
+                path, list(self._iter_subtree(path)), request
             )
-            entries = ignored.filter_entries(self._iter_subtree(path))
             self._packed[path, dockerfile] = self._store_bundle(
                 replace(entry, modified="") for entry in entries
             )
+        if withheld := self._withheld[path, dockerfile]:
+            copied = filter_copied(inline or self.read_text(posixpath.join(path, dockerfile)) or "", withheld)
+            remedy = f"name them in {posixpath.normpath(f'{path}/{DOCKERIGNORE}')}"
+            refuse_credentials(f"the build of {name} would copy", _list_paths(path, copied), remedy=remedy)
         return self._packed[path, dockerfile]
+
+    def _select_entries(
+        self, path: str, entries: list[BundleEntry], request: SelectionRequest
+    ) -> tuple[list[BundleEntry], list[Omission]]:
+        """Return the entries of a folder that travel, and the credentials that no ignore file names."""
+        folder = _Subfolder(self._store, entries, lambda file: self.read_bytes(f"{path}/{file}"))
+        selection = select_files(folder, replace(request, included=self._list_included_paths(path)))
+        sent = [entry for entry in entries if not (entry.path_segments and selection.matches(entry.path))]
+        return sent, selection.withheld_credentials
+
+    def _list_included_paths(self, folder: str) -> set[str]:
+        """Return the paths in a folder that the project's `.dmsignore` sends. The empty one sends all credentials."""
+        # Whoever names a folder such as `.ssh` means the keys in it.
+        if not self._has_credentials or is_credential_path(folder):
+            return {""}
+        exceptions = list_named_exceptions(self.read_bytes(DMSIGNORE), self._entries)
+        return {path.removeprefix(f"{folder}/") for path in exceptions if path.startswith(f"{folder}/")}
 
     def _follow_links(self, name: str) -> str:
         path = posixpath.normpath(name)
@@ -133,3 +184,7 @@ class UploadedFolder:
         bundle = Bundle(entries[0].type, len(entries), sum(entry.size for entry in entries), tuple(listing))
         self._store.add_all([bundle.document()])
         return self._store.commit_bundle(bundle.digest).digest
+
+
+def _list_paths(folder: str, omissions: Iterable[Omission]) -> list[str]:
+    return [posixpath.normpath(f"{folder}/{omission.path}") for omission in omissions]

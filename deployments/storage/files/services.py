@@ -44,12 +44,13 @@ from deployments.spec.formats.bundle import FILES_VOLUME, Bundle
 from deployments.spec.formats.entries import FOLDER, LINK, decode_file_name
 from deployments.spec.formats.ignore import IgnoreRules
 from deployments.spec.formats.repository import Repository
+from deployments.storage.files.archive_credentials import refuse_credentials
+from deployments.storage.files.committed_folder import LINKS_MAX
 from deployments.storage.results.retention import list_versions_to_keep
 from deployments.storage.volume.selectors import load_disk_quota
 from node.models import Volume
 from node.selectors import host_node, local_node
 
-LINKS_MAX = 8
 FETCHES = SharedSupply("fetches of repositories", "git_fetches_at_once", "busy", "try again soon", status=503)
 
 
@@ -170,7 +171,10 @@ def get_snapshot_source() -> SnapshotSource:
 def require_uploaded_bundles(
     owner: Identity, ensemble: Ensemble, *, only: Container[str] | None = None
 ) -> None:
-    """Raise Refusal if the ensemble uses files that its owner has not uploaded. `only` limits which count."""
+    """Raise Refusal if the ensemble uses files that its owner has not uploaded, or an archive with credentials.
+
+    `only` limits which count.
+    """
     used = {name: spec.workload.bundles for name, spec in ensemble.allocations.items()}
     if not any(used.values()):
         return
@@ -188,6 +192,11 @@ def require_uploaded_bundles(
             hint="deploy the compose file from the folder that has the files: that uploads them",
             reasons=tuple(lacking),
         )
+    for name, digests in used.items():
+        for digest in (digest for digest in digests if only is None or digest in only):
+            credentials = locate_bundle_store(owner, digest).read_bundle(digest).credentials
+            remedy = "leave them out of the archive"
+            refuse_credentials(f"allocations.{name}: the upload has", credentials, remedy=remedy)
 
 
 def list_file_digests_in_use(*, with_results: bool = True) -> set[str]:

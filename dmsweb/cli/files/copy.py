@@ -93,7 +93,7 @@ def copy(
         raise click.UsageError("--attempt copies from NAME:/path to a path of this machine")
     try:
         if remote_source is None:
-            _require_included_credentials(source, include)
+            _require_included_credentials(session, source, include)
             code = _upload(session, source, *cast(RemotePath, remote_target))
         elif attempt:
             code = _download_attempt(session, *remote_source, target, attempt)
@@ -269,11 +269,13 @@ def _open_local_root() -> Tree:
     return Tree(os.open("/", FOLDER))
 
 
-def _require_included_credentials(source: str, include: tuple[str, ...]) -> None:
+def _require_included_credentials(session: Session, source: str, include: tuple[str, ...]) -> None:
     """Refuse a folder with credentials that `--include` does not name. As in Docker, no ignore file counts."""
     if source != STREAM and (folder := Path(source)).is_dir():
         included = require_included_paths(folder, include)
-        selection = scan_copied_folder(folder, included, IgnoreRules(), uses_dmsignore=False)
+        selection = scan_copied_folder(
+            folder, included, IgnoreRules(), uses_dmsignore=False, home=session.home
+        )
         require_no_withheld_credentials(folder, selection, remedy="move them out of the folder")
 
 

@@ -179,9 +179,9 @@ class Uploads:
         if purpose is Purpose.UPLOAD:
             selection = select_upload_files(self._home, path, UploadOptions(required=sorted(included)))
         elif purpose is Purpose.BUILD:
-            selection = select_build_context(path, dockerfile, included)
+            selection = select_build_context(path, dockerfile, included, self._home)
         else:
-            selection = select_mounted_folder(path, included)
+            selection = select_mounted_folder(path, included, self._home)
         _require_size_within_limit(selection, purpose)
         if purpose is not Purpose.BUILD:
             self._report(path, selection.omissions)

@@ -121,7 +121,9 @@ class _ProjectSelector:
         self._request = replace(
             self._request, withheld_results=withheld, results=self._request.results - withheld
         )
-        return select_requested_files(self._folder, self._options, self._request, self._listings)
+        return select_requested_files(
+            self._session.home, self._folder, self._options, self._request, self._listings
+        )
 
     def _find_script(self, result: Result) -> str:
         job = self._jobs.get(result.producer.job_id)

@@ -9,6 +9,7 @@ from functools import cache, cached_property, partial
 from deployments.spec.ensemble.job_defaults import GETS_PRIVATE_RESULTS
 from dmsweb.client import answers
 from dmsweb.client.files.results.mapping import ResultMapping
+from dmsweb.client.files.selection.git import load_local_git_rules
 from dmsweb.client.files.selection.upload import SelectedUpload, UploadOptions
 from dmsweb.client.history.jobs import JobRecord, find_job
 from dmsweb.client.reporting import join_first
@@ -69,6 +70,9 @@ class ScriptSubmission:
             has_private_results |= lender is None
             if lender is None or self._confirm_awaited_results(awaited, lender):
                 task = replace(task, metadata={**task.metadata, GETS_PRIVATE_RESULTS: "true"})
+            else:
+                rules = load_local_git_rules(script.folder, upload.selection)
+                task = replace(task, metadata={**task.metadata, **rules.to_metadata()})
 
         created_at = time.time()
         if self.previous:

@@ -11,6 +11,7 @@ from dmsweb.client.files.ignore import read_ignore_file
 from dmsweb.client.files.selection.complete import require_no_withheld_credentials, scan_copied_folder
 from dmsweb.client.files.selection.named_paths import require_included_paths
 from dmsweb.client.reporting import Reporter
+from dmsweb.home import Home
 from workers.storage.browse.tree import LINKS_MAX, format_file_name
 from workers.storage.transfer.exclusions import Exclusions
 from workers.storage.transfer.listing import VolumeEntry
@@ -25,6 +26,7 @@ def read_exclusions(
     delete: bool,
     no_ignore: bool,
     include: Sequence[str] = (),
+    home: Home | None = None,
 ) -> Exclusions:
     """Combine `--exclude` and `--include` with the folder's `.dmsignore`. Raises Refusal for withheld credentials.
 
@@ -41,7 +43,7 @@ def read_exclusions(
         effect = "skipping" if uploads else "not deleting"
         output.log(f"{effect} what {folder / DMSIGNORE} names; --no-ignore turns that off")
     included = require_included_paths(folder, include)
-    selection = scan_copied_folder(folder, included, excluded, uses_dmsignore=not no_ignore)
+    selection = scan_copied_folder(folder, included, excluded, uses_dmsignore=not no_ignore, home=home)
     if not uploads:
         files += [_match_only(credential.path) for credential in selection.withheld_credentials]
         return Exclusions(skipped=excluded, protected=IgnoreRules(files))

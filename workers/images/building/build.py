@@ -15,13 +15,13 @@ from typing import Final
 
 from capabilities.rules.refusal import Refusal
 from deployments.rules.progress import Progress, build_image_progress
+from deployments.spec.dockerfile.parser import DockerfileError
 from deployments.spec.ensemble.workload.build import DOCKERFILE, DOCKERFILE_MAX_BYTES
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.storage.image.rules import ALWAYS, PinnedImage, derive_image_name, list_digest_references
 from deployments.storage.secret.rules.registries import find_workload_login
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.rules.dockerfile import DockerfileError
 from workers.executors.docker.rules.documents import Image
 from workers.executors.order import ExecutionRequest
 from workers.images import records

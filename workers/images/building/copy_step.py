@@ -7,9 +7,9 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
+from deployments.spec.dockerfile.parser import DockerfileError
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
 from deployments.spec.formats.ignore import IgnorePatterns
-from workers.executors.docker.rules.dockerfile import DockerfileError
 from workers.executors.docker.rules.instructions.copies import (
     Copy,
     apply_chmod,

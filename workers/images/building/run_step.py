@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from workers.executors.docker.rules.dockerfile import (
+from deployments.spec.dockerfile.parser import (
     SCRIPTS,
     SHELL,
     DockerfileError,

@@ -14,6 +14,7 @@ from typing import Final, Protocol
 import requests
 from docker.errors import NotFound
 
+from deployments.spec.dockerfile.parser import DockerfileError, resolve_build_path
 from deployments.spec.formats.archives import BUFFER_BYTES, open_chunk_stream
 from deployments.spec.formats.entries import (
     FILE,
@@ -29,7 +30,6 @@ from workers.executors.base import Cause
 from workers.executors.docker.dialects.podman import normalize_path_stat
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.container import GO_FOLDER
-from workers.executors.docker.rules.dockerfile import DockerfileError, resolve_build_path
 from workers.executors.docker.rules.instructions.copies import WILDCARD
 from workers.executors.order import BuildContext
 from workers.images.building.layer import build_tar_entry

@@ -22,6 +22,7 @@ from capabilities.rules.full_disk import find_engine_root, measure_free_bytes
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.query import LogQuery
 from deployments.rules.progress import build_image_progress
+from deployments.spec.dockerfile import parser as rules
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.ensemble.workload.options import HOST, NO_NETWORK
 from deployments.spec.formats.archives import END
@@ -33,7 +34,6 @@ from workers.executors.docker import logs
 from workers.executors.docker.engine import FULL_HINT, Engine, describe_api_error
 from workers.executors.docker.proxies import get_build_proxies
 from workers.executors.docker.rules import container as provision
-from workers.executors.docker.rules import dockerfile as rules
 from workers.executors.docker.rules.documents import (
     Config,
     Container,

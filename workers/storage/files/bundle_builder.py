@@ -29,11 +29,14 @@ from workers.storage.files.store import BundleStore
 
 
 def store_folder_bundle(
-    store: BundleStore, entries: list[BundleEntry], origin: Repository | None = None
+    store: BundleStore,
+    entries: list[BundleEntry],
+    origin: Repository | None = None,
+    credentials: tuple[str, ...] = (),
 ) -> Bundle:
     """Store the list of a folder's entries, which are in order, and return its bundle."""
     names = tuple(store.add(chunk) for chunk in split_into_chunks(entry.to_json_line() for entry in entries))
-    bundle = Bundle(FOLDER, len(entries), sum(entry.size for entry in entries), names, origin)
+    bundle = Bundle(FOLDER, len(entries), sum(entry.size for entry in entries), names, origin, credentials)
     store.add(bundle.document())
     return bundle
 
@@ -97,7 +100,12 @@ class BundleBuilder:
     def finish(self) -> Bundle:
         """Return the complete bundle. Raise InvalidBundleError if it breaks a rule."""
         entries = sorted(self._entries.values(), key=lambda entry: entry.path_segments)
-        return self._store.commit_bundle(store_folder_bundle(self._store, entries).digest)
+        bundle = store_folder_bundle(self._store, entries, credentials=self._list_credentials(entries))
+        return self._store.commit_bundle(bundle.digest)
+
+    def _list_credentials(self, entries: list[BundleEntry]) -> tuple[str, ...]:
+        """Return the `credentials` of the bundle. Whoever publishes a volume has chosen its files."""
+        return ()
 
 
 def normalize_entry_path(name: str) -> bytes:

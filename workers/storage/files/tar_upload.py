@@ -15,7 +15,8 @@ from capabilities.rules.full_disk import require_free_disk
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.archives import BUFFER_BYTES, open_chunk_stream
 from deployments.spec.formats.bundle import Bundle
-from deployments.spec.formats.entries import ROOT, InvalidBundleError
+from deployments.spec.formats.entries import ROOT, BundleEntry, InvalidBundleError
+from deployments.storage.files.archive_credentials import list_archive_credentials
 from workers.storage.files.bundle_builder import BundleBuilder, normalize_entry_path
 from workers.storage.files.store import BundleStore
 
@@ -59,6 +60,9 @@ class TarUpload(BundleBuilder):
         ) as error:
             raise Refusal("unfit_files", f"the archive is damaged: {error}"[:200], hint=FORMAT_HINT) from None
         return self.finish()
+
+    def _list_credentials(self, entries: list[BundleEntry]) -> tuple[str, ...]:
+        return list_archive_credentials(self._store, entries)
 
     def _count_input(self, block: bytes) -> bytes:
         self._bytes_since_progress += len(block)

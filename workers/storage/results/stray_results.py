@@ -9,7 +9,6 @@ from deployments.models import Allocation
 from deployments.spec.formats.entries import FILE, BundleEntry
 from deployments.spec.formats.results import Omission, OmissionKind
 from deployments.spec.formats.selection.credentials import (
-    CONTENT_READ_BYTES,
     has_credential_content,
     needs_content_check,
 )
@@ -59,14 +58,14 @@ def _drop_credentials(builder: ResultsBuilder, position: int, place: str) -> boo
     top, has_files = b"%d" % position, False
     for path, entry in list(builder.entries.items()):
         if entry.type == FILE and path.partition(b"/")[0] == top:
-            if needs_content_check(place + os.fsdecode(path.removeprefix(top))) and _is_credential(
-                builder, entry
-            ):
+            if _is_credential(builder, place + os.fsdecode(path.removeprefix(top)), entry):
                 del builder.entries[path]
             else:
                 has_files = True
     return has_files
 
 
-def _is_credential(builder: ResultsBuilder, entry: BundleEntry) -> bool:
-    return has_credential_content(next(builder.read_content(entry), b"")[:CONTENT_READ_BYTES])
+def _is_credential(builder: ResultsBuilder, path: str, entry: BundleEntry) -> bool:
+    return needs_content_check(path, entry.size) and has_credential_content(
+        path, next(builder.read_content(entry), b"")
+    )

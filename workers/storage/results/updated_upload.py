@@ -19,6 +19,7 @@ from deployments.spec.formats.entries import (
 )
 from deployments.spec.formats.ignore import DMSIGNORE
 from deployments.spec.formats.selection.gitignore import GITIGNORE
+from deployments.spec.formats.selection.local_git_rules import LocalGitRules
 from deployments.spec.formats.selection.model import SelectionRequest
 from deployments.spec.formats.selection.select import select_files
 from deployments.storage.files.committed_folder import CommittedFolder
@@ -31,11 +32,12 @@ from workers.storage.results.store import open_version
 
 
 def apply_results_to_upload(
-    owner: Identity, digest: str, jobs: Sequence[Allocation], *, adds_private: bool
+    owner: Identity, digest: str, jobs: Sequence[Allocation], *, git_rules: LocalGitRules | None
 ) -> str:
     """Return the digest of the updated upload. Raise Refusal if the site lacks some results, or it gets too large.
 
-    Results are private if they were made on this site's machines, and a `.gitignore` names them.
+    Results are private if they were made on this site's machines, and Git ignores them. They stay out, unless there
+    are no `git_rules`.
     """
     store = BundleStore.for_owner(settings.DMS_HOME.root, owner.did)
     entries = {entry.path: entry for entry in store.read_entries(digest)}
@@ -51,7 +53,7 @@ def apply_results_to_upload(
                 del entries[path]
         is_from_lender = bool(job.node and job.node.site)
         usable = _iter_usable_results(
-            store, reader, top, entries, uses_gitignore=not (adds_private or is_from_lender)
+            store, reader, top, entries, git_rules=None if is_from_lender else git_rules
         )
         entries |= {entry.path: entry for entry in usable}
     return store.commit_bundle(store_folder_bundle(store, _list_reachable(entries)).digest).digest
@@ -63,7 +65,7 @@ def _iter_usable_results(
     top: bytes,
     uploaded: dict[bytes, BundleEntry],
     *,
-    uses_gitignore: bool,
+    git_rules: LocalGitRules | None,
 ) -> Iterator[BundleEntry]:
     """Yield the results that would have come back under their names, and would then have travelled."""
     # A link in place of a folder, such as `conf`, would replace the protected files in it.
@@ -84,7 +86,7 @@ def _iter_usable_results(
         entry for path, entry in by_name.items() if path == DMSIGNORE or posixpath.basename(path) == GITIGNORE
     ]
     selection = select_files(
-        CommittedFolder(store, [*ignore_files, *results], uses_gitignore=uses_gitignore),
+        CommittedFolder(store, [*ignore_files, *results], git_rules=git_rules),
         SelectionRequest(results=by_name.keys(), uses_dockerignore=False),  # what has travelled may change
     )
     for entry in results:

@@ -2,6 +2,7 @@
 
 The browser describes the folder step by step: each answer asks for what is still missing, until it has the omissions.
 So no ignored folder is listed, and the content of a possible credential never leaves the browser.
+The browser also searches each small file that would travel for `key_pattern`, and asks again if it has found any.
 """
 
 import base64
@@ -22,8 +23,9 @@ from deployments.operations.array.rules.grid import ParameterGrid
 from deployments.spec.formats.selection.arguments import iter_argument_paths
 from deployments.spec.formats.selection.credentials import (
     CONTENT_READ_BYTES,
-    CREDENTIAL_CONTENT,
-    needs_content_check,
+    KEY_PATTERNS,
+    SUSPECT_PATTERN,
+    is_suspect_path,
 )
 from deployments.spec.formats.selection.gitignore import GitIgnoreFile, GitPatterns, GitScope
 from deployments.spec.formats.selection.model import FolderEntry, Purpose, Reason, SelectionRequest
@@ -67,7 +69,8 @@ class Answer(BaseModel):
     to_list: list[str] = []
     to_read: list[str] = []
     to_check: list[str] = []
-    credential_pattern: str = CREDENTIAL_CONTENT.pattern
+    credential_pattern: str = SUSPECT_PATTERN
+    key_pattern: str = "|".join(KEY_PATTERNS)
     check_bytes: int = CONTENT_READ_BYTES
     omissions: list[OmittedPath] = []
 
@@ -96,7 +99,7 @@ class _DescribedFolder:
         return None if content is None else base64.b64decode(content)
 
     def has_credential_content(self, path: str) -> bool:
-        if path not in self._query.has_credentials:
+        if path not in self._query.has_credentials and is_suspect_path(path):
             self.answer.to_check.append(path)
         return self._query.has_credentials.get(path, False)
 
@@ -119,7 +122,7 @@ class _DescribedFolder:
         return {
             path
             for path in command.list_required_paths(self._query.included)
-            if not (needs_content_check(path) and self._is_file(path) and self.has_credential_content(path))
+            if not (is_suspect_path(path) and self._is_file(path) and self.has_credential_content(path))
         }
 
     def find_argument_paths(self, words: Sequence[str]) -> set[str]:

@@ -86,6 +86,7 @@ class GitPatterns:
     def __init__(self, content: bytes, name: str, *, ignore_case: bool = False) -> None:
         if len(content) > GITIGNORE_MAX_BYTES:
             raise Refusal("invalid_ignore_file", f"{name} may have {GITIGNORE_MAX_BYTES >> 20} MiB")
+        self.content = content
         # Neighbours with the same effect are compared together, so that a path takes few steps. The last come first.
         self._groups: list[tuple[bool, _Kind, _Globs]] = []
         for is_exception, patterns in groupby(_parse_patterns(content), lambda pattern: pattern.is_exception):

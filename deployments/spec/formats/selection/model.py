@@ -30,11 +30,12 @@ class Reason(Flag):
 
 
 class FolderEntry(NamedTuple):
-    """A file, link or folder. Only a file has a size."""
+    """A file, link or folder. Only a file has a size. `is_harmless`: it is known to be no credential."""
 
     name: str
     is_folder: bool
     size: int = 0
+    is_harmless: bool = False
 
 
 class FolderSource(Protocol):

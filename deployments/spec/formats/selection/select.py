@@ -23,9 +23,10 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.ignore import DMSIGNORE, DOCKERIGNORE, IgnorePatterns, IgnoreRules
 from deployments.spec.formats.selection.credentials import (
+    CONTENT_READ_BYTES,
     is_credential_path,
     is_site_home,
-    needs_content_check,
+    is_suspect_path,
 )
 from deployments.spec.formats.selection.gitignore import GITIGNORE, GitScope
 from deployments.spec.formats.selection.model import (
@@ -129,12 +130,26 @@ class _Selector:
             reasons = self._find_reasons(path, entry, context)
             if entry.is_folder:
                 self._visit_subfolder(path, reasons, context)
-            elif reasons is _NONE:
+                continue
+            remaining = _NONE if reasons is _NONE else self._apply_waivers(path, reasons, context)
+            # An ordinary file is read only if it would travel otherwise, because ignored data may be many.
+            if remaining is _NONE and not entry.is_harmless and self._has_unwaived_key(path, entry, context):
+                reasons |= Reason.CREDENTIAL
+                remaining = self._apply_waivers(path, reasons, context)
+            if reasons is _NONE:
                 self._selection.sent[path] = entry.size
-            elif remaining := self._apply_waivers(path, reasons, context):
+            elif remaining:
                 self._selection.omissions.append(Omission(path, False, remaining))
             else:
                 self._send_despite(path, entry.size, reasons, context)
+
+    def _has_unwaived_key(self, path: str, entry: FolderEntry, context: _Context) -> bool:
+        return (
+            0 < entry.size <= CONTENT_READ_BYTES
+            and Reason.CREDENTIAL not in context.waived
+            and not (is_credential_path(path) or is_suspect_path(path))
+            and self._source.has_credential_content(path)
+        )
 
     def _send_despite(self, path: str, size: int, reasons: Reason, context: _Context) -> None:
         self._selection.sent[path] = size
@@ -172,8 +187,9 @@ class _Selector:
             self._ignored.matches(encoded := os.fsencode(path)) or self._excluded.matches(encoded)
         ):
             reasons |= Reason.IGNORE_FILE
-        if is_credential_path(path) or (
-            entry.size and needs_content_check(path) and self._source.has_credential_content(path)
+        if not entry.is_harmless and (
+            is_credential_path(path)
+            or (entry.size and is_suspect_path(path) and self._source.has_credential_content(path))
         ):
             reasons |= Reason.CREDENTIAL
         if self._is_upload and entry.name in TOOLING_NAMES:

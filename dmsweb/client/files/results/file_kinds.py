@@ -45,11 +45,11 @@ def is_environment(folder: str | Path) -> bool:
 
 
 def contains_credential(file: str) -> bool:
-    """Say whether this is a regular file with an ambiguous name, such as `server.key`, and a credential."""
-    if not (needs_content_check(file) and os.path.isfile(file)):
+    """Say whether this is a regular file whose content is a credential."""
+    if not (os.path.isfile(file) and needs_content_check(file, os.path.getsize(file))):
         return False
     with open(file, "rb") as content:
-        return has_credential_content(content.read(CONTENT_READ_BYTES))
+        return has_credential_content(file, content.read(CONTENT_READ_BYTES))
 
 
 def is_autoloaded_name(name: str) -> bool:

@@ -2,23 +2,27 @@
 
 import sys
 from collections.abc import Sequence, Set
+from contextlib import suppress
 from pathlib import Path
 
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.ignore import DMSIGNORE, DOCKERIGNORE, IgnoreRules
 from deployments.spec.formats.selection.credentials import is_credential_path
 from deployments.spec.formats.selection.model import Omission, Purpose, Selection, SelectionRequest
-from deployments.spec.formats.selection.select import select_files
 from dmsweb.client.files.selection.local_folder import LocalFolder
 from dmsweb.client.files.selection.report import format_include_options, format_omission
 from dmsweb.client.reporting import NAMED_MAX
-lazy from dmsweb.client.files.selection import build_sources
+from dmsweb.home import Home
+lazy from deployments.spec.dockerfile.copied_paths import filter_copied
+lazy from deployments.spec.ensemble.workload.build import DOCKERFILE_MAX_BYTES
 
 
-def select_build_context(folder: Path, dockerfile: str, included: Set[str]) -> Selection:
+def select_build_context(
+    folder: Path, dockerfile: str, included: Set[str], home: Home | None = None
+) -> Selection:
     """Return what travels for a build. An inline Dockerfile has an empty path."""
     request = SelectionRequest(purpose=Purpose.BUILD, included=included, dockerfile=dockerfile)
-    return select_files(LocalFolder(folder), request)
+    return LocalFolder(folder, home=home).select_files(request)
 
 
 def require_credentials_of_build(
@@ -27,8 +31,8 @@ def require_credentials_of_build(
     """Raise Refusal if the Dockerfile at this path, or the `inline` one, would copy a credential that stays at home."""
     if not (credentials := selection.withheld_credentials):
         return
-    text = inline or build_sources.read_dockerfile(folder / dockerfile)
-    credentials = build_sources.filter_copied(text, credentials)
+    text = inline or _read_dockerfile(folder / dockerfile)
+    credentials = filter_copied(text, credentials)
     own_file = folder / f"{dockerfile}{DOCKERIGNORE}"
     ignore_file = own_file if own_file.is_file() else folder / DOCKERIGNORE
     _refuse_credentials(
@@ -36,17 +40,24 @@ def require_credentials_of_build(
     )
 
 
-def select_mounted_folder(folder: Path, included: Set[str]) -> Selection:
+def _read_dockerfile(path: Path) -> str:
+    """Return its text; empty if it cannot be read, which the build reports."""
+    with suppress(OSError), path.open("rb") as file:
+        return file.read(DOCKERFILE_MAX_BYTES).decode(errors="replace")
+    return ""
+
+
+def select_mounted_folder(folder: Path, included: Set[str], home: Home | None = None) -> Selection:
     """Return what travels for a bind mount. Raises Refusal if the folder has a credential that does not."""
     request = SelectionRequest(purpose=Purpose.COPY, included=_include_named_credential(folder, included))
-    selection = select_files(LocalFolder(folder), request)
+    selection = LocalFolder(folder, home=home).select_files(request)
     remedy = f"name them in {folder / DMSIGNORE}"
     _refuse_credentials(folder, selection.withheld_credentials, "the mounted folder has", remedy)
     return selection
 
 
 def scan_copied_folder(
-    folder: Path, included: Set[str], excluded: IgnoreRules, *, uses_dmsignore: bool
+    folder: Path, included: Set[str], excluded: IgnoreRules, *, uses_dmsignore: bool, home: Home | None = None
 ) -> Selection:
     """Return what a copy or a sync takes. They have no limits, and report themselves what they cannot read."""
     request = SelectionRequest(
@@ -55,7 +66,7 @@ def scan_copied_folder(
         excluded=excluded,
         uses_dmsignore=uses_dmsignore,
     )
-    return select_files(LocalFolder(folder, skips_unreadable=True), request, max_count=sys.maxsize)
+    return LocalFolder(folder, skips_unreadable=True, home=home).select_files(request, max_count=sys.maxsize)
 
 
 def require_no_withheld_credentials(folder: Path, selection: Selection, *, remedy: str) -> None:

@@ -12,7 +12,9 @@ from pathlib import Path
 from typing import Final
 
 from deployments.spec.formats.selection.gitignore import GITIGNORE, GitIgnoreFile, GitPatterns, GitScope
+from deployments.spec.formats.selection.model import Selection
 from dmsweb.client.files.ignore import read_ignore_file
+lazy from deployments.spec.formats.selection.local_git_rules import LocalGitRules, RepositoryRules
 
 # A hook has these set for its own repository.
 _REPOSITORY_VARIABLES: Final = frozenset({"GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_COMMON_DIR"})
@@ -40,6 +42,20 @@ def load_top_scope(folder: Path) -> GitScope:
 def find_nested_scope(top: Path, folder: str) -> GitScope | None:
     """Return the scope of a submodule or another repository below `top`; None if the folder is none."""
     return replace(_load_scope(top / folder), root=folder) if _find_git_folder(top / folder) else None
+
+
+def load_local_git_rules(folder: Path, selection: Selection) -> LocalGitRules:
+    """Return the rules that the selected files of a folder lack. Raises Refusal if one cannot be read."""
+    rules = LocalGitRules({"": RepositoryRules.from_scope(load_top_scope(folder))})
+    for path in dict.fromkeys([GITIGNORE, *(omission.path for omission in selection.omissions)]):
+        above, slash, name = path.rpartition("/")
+        if name == ".git" and above and (scope := find_nested_scope(folder, above + slash)):
+            rules.repositories[above + slash] = RepositoryRules.from_scope(scope)
+        elif (
+            name == GITIGNORE and path not in selection.sent and (content := read_ignore_file(folder / path))
+        ):
+            rules.gitignores[path] = os.fsdecode(content)
+    return rules
 
 
 @dataclass(frozen=True, slots=True)

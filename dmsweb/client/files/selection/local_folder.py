@@ -7,19 +7,27 @@ from contextlib import suppress
 from pathlib import Path
 
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.selection.credentials import CONTENT_READ_BYTES, has_credential_content
+from deployments.spec.formats.selection.credentials import (
+    CONTENT_READ_BYTES,
+    has_credential_content,
+    is_suspect_path,
+)
 from deployments.spec.formats.selection.gitignore import GitScope
-from deployments.spec.formats.selection.model import FolderEntry
+from deployments.spec.formats.selection.model import FolderEntry, Selection, SelectionRequest
+from deployments.spec.formats.selection.select import select_files
+from dmsweb.client.files.change_times import ChangeTimes
 from dmsweb.client.files.ignore import read_ignore_file
-from dmsweb.client.files.listing import Listings, list_folder
+from dmsweb.client.files.listing import Listings, format_stamp, list_folder
 from dmsweb.client.files.selection.git import find_nested_scope, load_top_scope
+from dmsweb.client.files.selection.harmless_files import HarmlessFiles
+from dmsweb.home import Home
 from workers.storage.browse.tree import format_file_name
 
 
 class LocalFolder:
     """Implements `FolderSource`. With `only`, the folder seems to hold nothing but these paths, and is not listed.
 
-    `listings` gets what it has listed, for a scan that follows at once.
+    `listings` gets what it has listed, for a scan that follows at once. `home` remembers the harmless files.
     """
 
     def __init__(
@@ -29,11 +37,19 @@ class LocalFolder:
         *,
         skips_unreadable: bool = False,
         listings: Listings | None = None,
+        home: Home | None = None,
     ) -> None:
+        self._harmless, self._change_times = HarmlessFiles(home, top), ChangeTimes()
         self._listings = listings
         self._skips_unreadable = skips_unreadable
         self._top = top
         self._only = only
+
+    def select_files(self, request: SelectionRequest, *, max_count: int | None = None) -> Selection:
+        """Return what travels, and remember which files need not be read again. Raises Refusal."""
+        selection = select_files(self, request, max_count=max_count)
+        self._harmless.save()
+        return selection
 
     def list_entries(self, folder: str) -> list[FolderEntry]:
         """Return the content of a folder by name. Raises Refusal if it cannot be read."""
@@ -47,9 +63,13 @@ class LocalFolder:
             raise Refusal("unreadable_file", detail) from None
         if self._listings is not None:
             self._listings[path] = files
+        records = [b"%b%b/%b" % (path, name, stamp) for name, _, _, stamp in files]
+        known = self._harmless.confirm(records)
         return [
-            FolderEntry(os.fsdecode(name), stat.S_ISDIR(mode), size if stat.S_ISREG(mode) else 0)
-            for name, mode, size, _ in files
+            FolderEntry(
+                os.fsdecode(name), stat.S_ISDIR(mode), size if stat.S_ISREG(mode) else 0, record in known
+            )
+            for (name, mode, size, _), record in zip(files, records, strict=True)
         ]
 
     def _list_only_names(self, folder: str) -> set[bytes] | None:
@@ -64,8 +84,14 @@ class LocalFolder:
 
     def has_credential_content(self, path: str) -> bool:
         """Say whether a file has a password, a token or a private key in it."""
-        with suppress(OSError), (self._top / path).open("rb") as file:  # the transfer reports an error
-            return has_credential_content(file.read(CONTENT_READ_BYTES))
+        place = os.fsencode(f"{self._top}/{path}")
+        with suppress(OSError), open(place, "rb") as file:  # noqa: PTH123 - the transfer reports an error
+            status = os.fstat(file.fileno())
+            is_settled = self._change_times.is_settled(place, status, file.fileno())
+            if has_credential_content(path, file.read(CONTENT_READ_BYTES)):
+                return True
+            if is_settled and not is_suspect_path(path):
+                self._harmless.add(b"%b/%b" % (os.fsencode(path), format_stamp(status)))
         return False
 
     def find_git_scope(self, folder: str) -> GitScope | None:

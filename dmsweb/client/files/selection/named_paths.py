@@ -79,7 +79,11 @@ def _is_credential(top: Path, path: str) -> bool:
     return (
         any(is_credential_path(step.as_posix()) for step in steps)
         or any(is_site_home({entry.name for entry in folder.list_entries(f"{step}/")}) for step in steps)
-        or (needs_content_check(path) and (top / path).is_file() and folder.has_credential_content(path))
+        or (
+            (top / path).is_file()
+            and needs_content_check(path, (top / path).stat().st_size)
+            and folder.has_credential_content(path)
+        )
     )
 
 

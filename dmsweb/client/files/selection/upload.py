@@ -13,7 +13,6 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.paths import iter_path_prefixes
 from deployments.spec.formats.selection.model import Reason, Selection, SelectionRequest
-from deployments.spec.formats.selection.select import select_files
 from dmsweb.client.files.listing import Listings
 from dmsweb.client.files.selection.broken_links import report_broken_links
 from dmsweb.client.files.selection.local_folder import LocalFolder
@@ -126,7 +125,7 @@ def select_upload(session: SiteSession, folder: Path, options: UploadOptions) ->
     with open_history(session.home, session.output) as history:
         results = ResultHistory(history).load(folder.resolve())
         request = _withhold_results(folder, build_selection_request(folder, options, results), results)
-        selection = select_requested_files(folder, options, request, listings)
+        selection = select_requested_files(session.home, folder, options, request, listings)
         upload = SelectedUpload(folder, selection, options, listings, results.keys() & selection.sent.keys())
         announce_upload(session, upload, FolderNotes(history, folder.resolve()), request.arguments)
     return upload
@@ -137,7 +136,7 @@ def select_upload_files(home: Home, folder: Path, options: UploadOptions) -> Sel
     with open_history(home) as history:
         results = ResultHistory(history).load(folder.resolve())
     request = _withhold_results(folder, build_selection_request(folder, options, results), results)
-    return select_requested_files(folder, options, request)
+    return select_requested_files(home, folder, options, request)
 
 
 def build_selection_request(
@@ -167,13 +166,20 @@ def _withhold_results(
 
 
 def select_requested_files(
-    folder: Path, options: UploadOptions, request: SelectionRequest, listings: Listings | None = None
+    home: Home,
+    folder: Path,
+    options: UploadOptions,
+    request: SelectionRequest,
+    listings: Listings | None = None,
 ) -> Selection:
     """Return what travels, before any large file is read. Raises Refusal."""
     only = None
     if options.is_required_only:
         only = {*request.included, *(path for path in request.results if not (folder / path).is_dir())}
-    return select_files(LocalFolder(folder, only, listings=listings), request)
+    # Those few files would displace the records of the whole folder.
+    return LocalFolder(folder, only, listings=listings, home=home if only is None else None).select_files(
+        request
+    )
 
 
 def find_named_paths(

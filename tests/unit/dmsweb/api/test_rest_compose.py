@@ -1,5 +1,7 @@
 """REST takes compose files with their project folders, and says when to ask again for results."""
 
+import io
+import tarfile
 from pathlib import Path
 
 import pytest
@@ -11,9 +13,12 @@ from deployments.models import Allocation, Deployment
 from deployments.storage.files.services import get_upload_store
 from dmsweb.client.files.scan import scan_into_bundle
 from dmsweb.pages.api_reference import StoredDocument
+from tests.support.deployments import factories
+from tests.support.folders import write_files
 from tests.support.storage.file_store import read_files
 from tests.support.web.people import People
 from tests.support.web.rest import JOB, TASK, ApiClient, create_lent_node
+from workers.storage.files.tar_upload import TarUpload
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases="__all__")]
 
@@ -25,6 +30,69 @@ def upload_folder(people: People, folder: Path, files: dict[str, str]) -> str:
         (folder / name).write_text(text)
     store = get_upload_store(people.identity("bob"))
     return store.commit_bundle(scan_into_bundle(folder, lambda _, data: store.add(data)).digest).digest
+
+
+def upload_archive(people: People, folder: Path, files: dict[str, str]) -> str:
+    with tarfile.open(fileobj=(archive := io.BytesIO()), mode="w") as tar:
+        tar.add(write_files(folder, files), ".")
+    return TarUpload(get_upload_store(people.identity("bob"))).store_archive([archive.getvalue()]).digest
+
+
+PROJECT = {".env": "RATE=0.1", "app/deploy_key": "-----BEGIN PRIVATE KEY-----", "app/main.py": "A"}
+MOUNTS_ALL = {"image": "base", "volumes": [".:/work:ro"]}
+
+
+@pytest.mark.parametrize(
+    ("service", "added", "outcome"),
+    [
+        (
+            MOUNTS_ALL,
+            {},
+            "the mounted folder . has credentials, which are not sent unasked: .env, app/deploy_key",
+        ),
+        (MOUNTS_ALL, {".dmsignore": ".*\n**/*_key"}, {"app/main.py"}),
+        (MOUNTS_ALL, {".dmsignore": ".*\n!app/deploy_key"}, {"app/main.py", "app/deploy_key"}),
+        ({"image": "base", "volumes": ["./app:/app:ro"]}, {".dmsignore": "!app"}, "unasked: app/deploy_key"),
+        (
+            {"image": "base", "volumes": ["./app:/app:ro"]},
+            {".dmsignore": "!app/deploy_key"},
+            {"main.py", "deploy_key"},
+        ),
+        ({"image": "base", "volumes": ["./.env:/.env:ro"]}, {}, {".env"}),
+        (
+            {"build": "app"},
+            {"app/Dockerfile": "FROM base\nCOPY . ."},
+            "the build of app would copy credentials",
+        ),
+        ({"build": "app"}, {"app/Dockerfile": "FROM base\nCOPY main.py ."}, {"Dockerfile", "main.py"}),
+    ],
+)
+def test_credentials_of_an_archive_travel_only_if_named(
+    people: People, tmp_path: Path, service: dict[str, object], added: dict[str, str], outcome: str | set[str]
+) -> None:
+    upload = upload_archive(people, tmp_path, PROJECT | added)
+    ensemble = {"services": {"web": service | {"command": "train $RATE"}}}
+    created = ApiClient(people.bob)("post", "deployments/", ensemble=ensemble, upload=upload)
+    if isinstance(outcome, str):
+        assert (created.status_code, outcome in created.json()["detail"]) == (422, True), created.json()
+        return
+    assert created.status_code == 201, created.json()
+    workload = load_version_ensemble(Deployment.objects.get().version_id).allocations["web"].workload
+    (bundle,) = workload.bundles
+    assert read_files(get_upload_store(people.identity("bob")), bundle).keys() == outcome
+    assert list(workload.cmd) == ["train", "0.1"]
+
+
+@pytest.mark.parametrize(("dmsignore", "status"), [(".env", 422), ("!.env", 201)])
+def test_ensemble_cannot_mount_an_archive_with_credentials(
+    people: People, tmp_path: Path, dmsignore: str, status: int
+) -> None:
+    upload = upload_archive(people, tmp_path, {".env": "A=1", ".dmsignore": dmsignore})
+    execution = {"type": "docker", "image": "base", "files": [{"path": "/work", "bundle": upload}]}
+    task = factories.make_allocation(executor="docker", execution=execution)
+    created = ApiClient(people.bob)("post", "deployments/", ensemble=factories.make_ensemble({"job": task}))
+    assert created.status_code == status, created.json()
+    assert status == 201 or "has credentials" in created.json()["detail"]
 
 
 def test_compose_file_can_refer_to_files_of_its_upload(people: People, tmp_path: Path) -> None:

@@ -79,7 +79,7 @@ def overwrite_keeping_size_and_time(path: Path) -> None:
 def test_unchanged_folder_is_neither_read_nor_sent(laptop: Laptop) -> None:
     assert laptop.upload() == laptop.read_files()
     assert (laptop.read, laptop.site.bodies, laptop.site.calls) == ([], [], ["complete"])
-    (cache,) = laptop.site.home.path("hashes").iterdir()
+    (cache,) = laptop.site.home.path("hashes").glob("?" * 32)
     assert b"text 1" not in cache.read_bytes() and cache.stat().st_mode & 0o777 == 0o600
 
 
@@ -195,7 +195,7 @@ def test_files_without_reliable_change_times_are_always_read(
 
 @pytest.mark.parametrize("damage", [lambda data: data[:-9], lambda data: data.replace(b"7.txt", b"7.txx")])
 def test_damaged_cache_is_not_used(laptop: Laptop, damage: Callable[[bytes], bytes]) -> None:
-    (cache,) = laptop.site.home.path("hashes").iterdir()
+    (cache,) = laptop.site.home.path("hashes").glob("?" * 32)
     cache.write_bytes(damage(cache.read_bytes()))
     assert laptop.upload() == laptop.read_files() and not laptop.site.bodies
 

@@ -10,6 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from deployments.spec.ensemble.job_defaults import GETS_PRIVATE_RESULTS
+from deployments.spec.formats.selection.local_git_rules import LOCAL_GIT_RULES
 from deployments.spec.formats.selection.model import Selection
 from dmsweb.cli.common.output import Output
 from dmsweb.client.files.selection.upload import (
@@ -290,6 +291,7 @@ def test_waiting_script_takes_private_results_to_a_lender_only_after_a_question(
     task, _, record = waiter.prepare(task, UploadOptions(), [])
 
     assert (GETS_PRIVATE_RESULTS in task.metadata, waiter.choose_machines(record)) == (gets_results, machines)
+    assert (LOCAL_GIT_RULES in task.metadata) != gets_results
 
 
 def test_history_of_release_0_7_is_migrated(laptop):

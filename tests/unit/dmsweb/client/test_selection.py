@@ -2,6 +2,7 @@
 
 import os
 import random
+import time
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -12,15 +13,18 @@ import pytest
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.ignore import DMSIGNORE, DOCKERIGNORE, IgnorePatterns
+from deployments.spec.formats.selection.credentials import has_credential_content
 from deployments.spec.formats.selection.model import Selection
 from dmsweb.backup.archive import BackupManifest, write_backup_archive
 from dmsweb.cli.common.output import Output
 from dmsweb.client.errors import InvalidArgument
+from dmsweb.client.files.change_times import ChangeTimes
 from dmsweb.client.files.selection.complete import (
     require_credentials_of_build,
     select_build_context,
     select_mounted_folder,
 )
+from dmsweb.client.files.selection.local_folder import LocalFolder
 from dmsweb.client.files.selection.upload import UploadOptions, select_upload
 from dmsweb.client.volumes.selection import read_exclusions
 from dmsweb.home import Home
@@ -77,12 +81,55 @@ def download(top: Path, files: dict[str, str], place: str) -> None:
         ("locales/login.json", '{"token": "Your token"}', False),
         ("cache/huggingface/token", "", True),
         (".env.local.example", "", False),
+        (".env_sample", "API_KEY=", False),
+        (".env~", "", True),
+        (".env-prod", "", True),
+        ("prod.env.bak", "", True),
+        ("app/.streamlit/secrets.toml", "", True),
+        ("deploy_key", "-----BEGIN OPENSSH PRIVATE KEY-----\nZXhh", True),
+        ("lab-4711.json", '{"private_key": "-----BEGIN PRIVATE KEY-----\\nZXhhbXBsZQ=="}', True),
+        ("hosts.yaml", f"tls: |\n  -----BEGIN EC PRIVATE KEY-----\n  {'Ab1' * 20}", True),
+        ("laptop.ppk", "PuTTY-User-Key-File-3: ssh-ed25519", True),
+        ("site.der", "0.\x02\x01\0", True),
+        ("config.yaml", f"hub: hf_{'Ab' * 17}", True),
+        ("setup.sh", f"export WANDB_API_KEY={'1f' * 20}", True),
+        ("drive.json", f'{{"refresh_token": "1//{"a1B" * 12}"}}', True),
+        ("wandb_key.txt", "1f" * 20 + "\n", True),
+        ("secrets/db", "made-up-made-up-1", True),
+        ("conf/secrets.prod.yaml", "password: made-up-1", True),
+        ("REVISION", "1f" * 20 + "\n", False),
+        ("keys.py", 'HEADER = "-----BEGIN PRIVATE KEY-----"', False),
+        ("README.md", f"-----BEGIN PRIVATE KEY-----\n...\nHF_TOKEN=hf_{'x' * 34}".rjust(99, "a"), False),
+        ("login.py", "self._client_secret = settings_of_oauth2_client_secret", False),
+        ("special_tokens_map.json", '{"pad_token": "padding_1"}', False),
+        ("locales/reset-password.json", '{"password": "Passwort"}', False),
     ],
 )
 def test_credential_is_known_by_name_or_content(top: Path, path: str, text: str, is_private: bool) -> None:
     write_files(top, {path: text})
     assert (path not in send(top, include=[path.rpartition("/")[0] or "."])) == is_private
     assert send(top, include=[path]) == {path}
+
+
+def test_small_file_is_read_again_only_after_a_change(top: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    write_files(top, {"notes": "a" * 37, "data/ignored": "a", ".gitignore": "ignored"})
+    monkeypatch.setattr(ChangeTimes, "is_settled", lambda *_: True)
+    read, check = [], LocalFolder.has_credential_content
+    monkeypatch.setattr(
+        LocalFolder, "has_credential_content", lambda *args: read.append(args[1]) or check(*args)
+    )
+    assert send(top) == send(top) == {"notes"}
+    assert read == [".gitignore", "notes"]
+    write_files(top, {"notes": f"hf_{'Ab' * 17}\n"})
+    assert send(top) == send(top) == set()
+    assert read[2:] == ["notes", "notes"]
+
+
+@pytest.mark.parametrize("piece", ["hf_", "_TOKEN=a", "PRIVATE KEY-----\\n", " ", "token= ", "sk-"])
+def test_search_for_keys_takes_linear_time(piece: str) -> None:
+    began = time.process_time()
+    assert not has_credential_content("notes", piece.encode() * 70_000)
+    assert time.process_time() - began < 1
 
 
 def test_backup_of_a_site_is_known_among_other_archives(top: Path) -> None:

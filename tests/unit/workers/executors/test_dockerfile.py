@@ -7,8 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from deployments.storage.secret.rules.registries import list_dockerfile_images
-from workers.executors.docker.rules.dockerfile import (
+from deployments.spec.dockerfile.parser import (
     SHELL,
     DockerfileError,
     Instruction,
@@ -20,6 +19,13 @@ from workers.executors.docker.rules.dockerfile import (
     parse_instructions,
     parse_stages,
 )
+from deployments.spec.dockerfile.words import (
+    Expansion,
+    ExpansionError,
+    quote_literal,
+    split_instruction_words,
+)
+from deployments.storage.secret.rules.registries import list_dockerfile_images
 from workers.executors.docker.rules.instructions.copies import (
     Copy,
     apply_chmod,
@@ -27,12 +33,6 @@ from workers.executors.docker.rules.instructions.copies import (
     resolve_owner_ids,
 )
 from workers.executors.docker.rules.instructions.mounts import RunMount, RunOptions, parse_run_options
-from workers.executors.docker.rules.instructions.words import (
-    Expansion,
-    ExpansionError,
-    quote_literal,
-    split_instruction_words,
-)
 
 
 def one(text: str) -> Instruction:

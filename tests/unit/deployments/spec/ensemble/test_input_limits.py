@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from capabilities.rules.refusal import Refusal
+from deployments.spec.dockerfile.parser import DockerfileError, list_required_stages, parse_stages
 from deployments.spec.ensemble import limits
 from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.template.compose.form import build_compose_template
@@ -17,7 +18,6 @@ from deployments.spec.template.services import FILES_MAX
 from deployments.spec.translate.compose import translate_compose
 from tests.support.placeholders import resolve_text
 from tests.support.require import ROOT
-from workers.executors.docker.rules.dockerfile import DockerfileError, list_required_stages, parse_stages
 
 MANUAL = {
     what: int(most.replace(",", ""))

@@ -12,18 +12,18 @@ import pytest
 
 from capabilities.rules.refusal import Refusal
 from deployments.placement.bids.rules.request import RequestedEnsemble
+from deployments.spec.dockerfile.parser import (
+    DockerfileError,
+    Instruction,
+    format_engine_line,
+    parse_stages,
+)
 from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.template.rules import extract_template_values, parse_template
 from deployments.spec.translate.compose import translate_compose
 from deployments.spec.translate.project.dotenv import read_dotenv
 from deployments.storage.secret.rules.registries import list_dockerfile_registries
 from tests.support.placeholders import resolve_text
-from workers.executors.docker.rules.dockerfile import (
-    DockerfileError,
-    Instruction,
-    format_engine_line,
-    parse_stages,
-)
 
 pytestmark = pytest.mark.slow
 

@@ -6,7 +6,7 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
-from workers.executors.docker.rules.dockerfile import (
+from deployments.spec.dockerfile.parser import (
     Instruction,
     parse_boolean_option,
     parse_json_words,
@@ -14,7 +14,7 @@ from workers.executors.docker.rules.dockerfile import (
     split_instruction_flags,
     validate_from_option,
 )
-from workers.executors.docker.rules.instructions.words import (
+from deployments.spec.dockerfile.words import (
     Expansion,
     quote_literal,
     split_instruction_words,

@@ -8,14 +8,14 @@ from dataclasses import dataclass
 from typing import Final
 
 from capabilities.rules.units import parse_binary_size
-from workers.executors.docker.rules.dockerfile import (
+from deployments.spec.dockerfile.parser import (
     Instruction,
     parse_boolean_option,
     resolve_build_path,
     split_instruction_flags,
     validate_from_option,
 )
-from workers.executors.docker.rules.instructions.words import Expansion
+from deployments.spec.dockerfile.words import Expansion
 
 BIND, CACHE, TMPFS, SECRET, SSH = "bind", "cache", "tmpfs", "secret", "ssh"
 _ALIASES: Final = {

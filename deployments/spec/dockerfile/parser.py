@@ -15,15 +15,15 @@ from dataclasses import dataclass, field, replace
 from difflib import get_close_matches
 from typing import Final
 
-from deployments.spec.ensemble import limits
-from deployments.spec.ensemble.names import VARIABLE
-from deployments.spec.formats.paths import normalize_from_root
-from workers.executors.docker.rules.instructions.words import (
+from deployments.spec.dockerfile.words import (
     Expansion,
     ExpansionError,
     quote_literal,
     split_instruction_words,
 )
+from deployments.spec.ensemble import limits
+from deployments.spec.ensemble.names import VARIABLE
+from deployments.spec.formats.paths import normalize_from_root
 
 SCRATCH: Final = "scratch"
 INSTRUCTIONS: Final = frozenset(

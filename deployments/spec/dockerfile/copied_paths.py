@@ -2,26 +2,16 @@
 
 import posixpath
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from fnmatch import fnmatchcase
-from pathlib import Path
 
 from capabilities.rules.variables import parse_variables
-from deployments.spec.ensemble.workload.build import DOCKERFILE_MAX_BYTES
-from deployments.spec.formats.selection.model import Omission
-from workers.executors.docker.rules.dockerfile import (
+from deployments.spec.dockerfile.parser import (
     DockerfileError,
     parse_instructions,
     parse_json_words,
     split_instruction_flags,
 )
-
-
-def read_dockerfile(path: Path) -> str:
-    """Return its text; empty if it cannot be read, which the build reports."""
-    with suppress(OSError), path.open("rb") as file:
-        return file.read(DOCKERFILE_MAX_BYTES).decode(errors="replace")
-    return ""
+from deployments.spec.formats.selection.model import Omission
 
 
 def filter_copied(dockerfile: str, omissions: Sequence[Omission]) -> list[Omission]:

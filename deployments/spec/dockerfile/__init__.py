@@ -1,0 +1,1 @@
+"""Reads Dockerfiles, for builds and for the selection of their files."""
