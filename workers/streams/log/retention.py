@@ -17,7 +17,14 @@ from node.storage.rules import DEPLOYMENTS
 from node.storage.selectors import is_storage_in_use, list_stored_files
 from node.storage.services import drop_stored_files, drop_stored_group
 from workers.storage.site.attempts import format_deployment_group, get_stored_file_path
-from workers.streams.log.storage import COPY_MARKER, PREFIX, RESULTS_ARCHIVE, THINNED_MIN_BYTES, get_logs_root, thin_stored_log
+from workers.streams.log.storage import (
+    COPY_MARKER,
+    PREFIX,
+    RESULTS_ARCHIVE,
+    THINNED_MIN_BYTES,
+    get_logs_root,
+    thin_stored_log,
+)
 
 logger = logging.getLogger(__name__)
 # A folder younger than this may belong to a row that is not committed yet.
