@@ -214,7 +214,6 @@ def _dispatch(document: FileRequest, out: ProgramOutput, space: Space) -> None:
     elif action == "edit":
         serve_edit_requests(tree.root, sys.stdin.buffer, out.respond)
     elif action == "sftp":
-        os.umask(0o022)
         out.respond({})
         SftpServer(tree, _choose_start_folder(tree, home), space).serve(sys.stdin.buffer, out.file)
     elif action == "agent":
@@ -262,4 +261,6 @@ def run_file_program(handler: Callable[[Any, ProgramOutput], None]) -> int:
 
 def main() -> int:
     """Do the work of the first argument."""
+    # The site's umask would close new folders to a workload that runs as another user.
+    os.umask(0o022)
     return run_file_program(serve_file_request)

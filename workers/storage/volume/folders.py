@@ -325,10 +325,18 @@ def _resolve_source(
             return resolved
         # A person who may write to this path may also make it.
         with suppress(OSError):
-            resolved.mkdir(parents=True, exist_ok=True)
+            _create_readable_folders(resolved)
     if not resolved.exists():
         raise ExecutorError(Cause.START_FAILED, f"volume source {source!r} does not exist on this machine")
     return resolved
+
+
+def _create_readable_folders(folder: Path) -> None:
+    """Create what is missing with Docker's mode. The site's umask would close it to a workload of another user."""
+    for path in (*reversed(folder.parents), folder):
+        if not path.exists():
+            path.mkdir(exist_ok=True)
+            path.chmod(0o755)
 
 
 def _require_socket_allowance(source: str, allowances: Collection[str]) -> None:

@@ -252,6 +252,19 @@ def test_file_program_prints_a_json_header_and_then_the_content(folder: Path) ->
     assert (folder / "made/new").read_text() == "content"
 
 
+def test_new_folders_are_readable_by_others_despite_the_umask_of_the_site(tmp_path: Path) -> None:
+    umask = os.umask(0o077)
+    try:
+        # A browser names only the files of a folder that was picked.
+        ask(tmp_path, "unpack", "/", data=archive_of(("site/css/main.css", "file", "a {}")).getvalue())
+        ask(tmp_path, "folder", "/made")
+    finally:
+        os.umask(umask)
+    assert {stat.S_IMODE((tmp_path / name).stat().st_mode) for name in ("site", "site/css", "made")} == {
+        0o755
+    }
+
+
 def store_version(tmp_path: Path) -> ResultsReader:
     """Return the results of a job that has written the folder /there."""
     store, (_, chunks) = ResultsStore(tmp_path / "store"), pack_tree_path(tree(tmp_path), "/there", [].append)

@@ -127,7 +127,12 @@ def test_host_paths_need_the_node_owners_allowance(tmp_path: Path) -> None:
     assert refused(home, allowed, src=str(shared / "none")) is Cause.START_FAILED
     assert refused(home, allowed, src=str(shared / "none"), create=True, read_only=True) is Cause.START_FAILED
     assert refused(home, src=str(shared / "none"), create=True) is Cause.CONFINEMENT
-    assert made(home, allowed, src=str(shared / "new" / "one"), create=True).is_dir()
+    umask = os.umask(0o077)  # as in a site
+    try:
+        created = made(home, allowed, src=str(shared / "new" / "one"), create=True)
+    finally:
+        os.umask(umask)
+    assert created.stat().st_mode == created.parent.stat().st_mode == 0o40755
 
 
 def test_host_paths_do_not_reach_a_home_behind_a_link(tmp_path: Path) -> None:
