@@ -12,8 +12,9 @@ from capabilities.caller import get_caller_address, get_caller_identity
 from capabilities.rules.refusal import Refusal
 from deployments.access.exec.services import EXEC
 from deployments.lifecycle.array_selectors import arrays_visible_to
-from deployments.pages.comparison.charts import RUNS_DRAWN, build_charts, build_run_rows
+from deployments.pages.comparison.charts import RUNS_DRAWN, RunRow, build_charts, build_run_rows
 from deployments.pages.comparison.code_difference import compare_code
+from deployments.pages.comparison.rules.goals import Goal
 from deployments.pages.comparison.rules.table import Comparison
 from deployments.pages.comparison.selectors import ARRAY_INFO, RUNS_MAX, SelectedRuns
 from deployments.pages.comparison.services import LIST, ComparisonRequest, build_csv_response, compare_runs
@@ -42,7 +43,8 @@ def comparison_page(request: HttpRequest) -> HttpResponse:
     except Refusal as refusal:
         context = {"refusal": refusal}
         return render(request, "deployments/comparison/page.html", context, status=refusal.status)
-    rows = build_run_rows(comparison)
+    rows, is_reversed = build_run_rows(comparison), "reverse" in request.GET
+    ranks_highest_first = comparison.sort is not None and comparison.sort.goal is Goal.HIGHEST
     return render(
         request,
         "deployments/comparison/page.html",
@@ -50,6 +52,10 @@ def comparison_page(request: HttpRequest) -> HttpResponse:
             "comparison": comparison,
             "arrays": selected.arrays,
             "rows": rows,
+            # The heading turns only the table around. The ranking still decides the best run and the curves.
+            "table_rows": _reverse_rows(rows) if is_reversed and comparison.sort else rows,
+            "is_reversed": is_reversed,
+            "is_descending": ranks_highest_first != is_reversed,
             "charts": build_charts(comparison, rows),
             "runs_drawn": RUNS_DRAWN,
             "is_settled": not comparison.notes and all(job.status in TERMINAL for job in selected.jobs),
@@ -95,6 +101,13 @@ def best_tasks_card(request: HttpRequest, array: str) -> HttpResponse:
             raise Http404("the array was deleted") from None
         context |= {"comparison": comparison, "rows": build_run_rows(comparison)[:BEST_TASKS_SHOWN]}
     return render(request, "deployments/comparison/best_tasks.html", context)
+
+
+def _reverse_rows(rows: list[RunRow]) -> list[RunRow]:
+    """Return the worst run first. Those without the sorted metric stay at the end."""
+    return [row for row in reversed(rows) if row.cells[0].last] + [
+        row for row in rows if not row.cells[0].last
+    ]
 
 
 def _compare(

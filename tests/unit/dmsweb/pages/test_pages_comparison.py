@@ -1,7 +1,9 @@
 """Runs side by side: their order, what differs between them, who sees what, and what a comparison costs."""
 
 import csv
+import html
 import io
+import re
 from datetime import timedelta
 
 import pytest
@@ -140,6 +142,20 @@ def test_runs_are_ranked_by_their_best_value_and_show_what_differs(people):
     assert (first["state"], first["commit"], first["duration_s"]) == ("Finished", "4be19d0", 90)
     assert comparison["runs"][2]["metrics"] == {"val_loss": {"last": None, "best": 0.1}}
     assert compare(people, best[:8], second, goal="highest")["best"] == second
+
+
+def test_click_on_the_sorted_heading_reverses_the_table_and_keeps_the_best_run(people):
+    best, worst, empty = (
+        run_job(people, text) for text in (format_losses(0.1), format_losses(0.9), "step\n")
+    )
+    browser = people.client("bob")
+    page = browser.get(PAGE, {"run": "train"}, headers={"X-Live": "1"})
+    for order, direction in (([worst, best, empty], "descending"), ([best, worst, empty], "ascending")):
+        link = re.search(r'aria-sort=.*?href="([^"]+)"', page.text, re.DOTALL)[1]
+        page = browser.get(PAGE + html.unescape(link))
+        assert re.findall(r'<tr id="run-(\w+)"', page.text) == order
+        assert f'aria-sort="{direction}"' in page.text
+        assert re.search(r'Best run: <a href="/deployments/(\w+)/', page.text)[1] == best
 
 
 def test_no_run_is_best_by_an_unusual_metric_until_its_goal_is_given(people):
