@@ -16,7 +16,8 @@ from deployments.pages.comparison.namesakes import describe_namesake_rows
 from deployments.pages.listing import COLUMNS, get_origin_choices, load_deployment_listing, load_row_progress
 from deployments.pages.schedules import list_schedule_lines
 from deployments.placement.consent.rules import CONSENT_NEEDED
-from deployments.placement.consent.views import accept_posted_sites
+from deployments.placement.consent.views import accept_posted_sites, ask_again_if_repriced
+from deployments.placement.price.views import invoke_with_answers
 from deployments.selectors import visible_to
 from node.actors import invocation
 from node.capability.rules.money import ABOVE_LIMIT
@@ -102,11 +103,10 @@ def deployment_start(request: HttpRequest, pk: str) -> HttpResponse:
     deployment = get_object_or_404(visible_to(get_caller_identity(request)), pk=pk)
     try:
         grant_posted_allowances(request, deployment.owner)
+        if question := ask_again_if_repriced(request, deployment):
+            return question
         accept_posted_sites(request)
-        options: dict[str, object] = {
-            "Agreed": bool(request.POST.get("agreed")),
-            "Queue": bool(request.POST.get("queue")),
-        }
+        options: dict[str, object] = {"Queue": bool(request.POST.get("queue"))}
         if request.POST.get("resume") not in RESUME_CHOICES and (
             question := _ask_about_results(request, deployment)
         ):
@@ -115,7 +115,7 @@ def deployment_start(request: HttpRequest, pk: str) -> HttpResponse:
             options["Resume"] = resume
         if name := request.POST.get("allocation"):
             options["AllocationNames"] = [name]
-        invoke_as_user(request, START, {"ID": deployment.pk, **options})
+        invoke_with_answers(request, START, {"ID": deployment.pk, **options})
     except Refusal as refusal:
         if refusal.code == ABOVE_LIMIT:
             return render(request, "deployments/start.html", {"it": deployment, "question": refusal.detail})

@@ -40,6 +40,25 @@ def load_version_allocations(version_id: UUID) -> Mapping[str, DesiredAllocation
     return build_desired_allocations(load_version_ensemble(version_id))
 
 
+def find_compose_file(version: Version) -> str:
+    """Return the compose file from which a version descends; empty if there is none.
+
+    Releases before 0.8 stored it only in the version that it was submitted with.
+    """
+    if version.compose_file:
+        return version.compose_file
+    earlier = Version.objects.filter(deployment=version.deployment_id, number__lte=version.number)
+    ancestor = version.number
+    for number, restores, compose_file in earlier.order_by("-number").values_list(
+        "number", "restores", "compose_file"
+    ):
+        if number <= ancestor:
+            if compose_file:
+                return compose_file
+            ancestor = restores or number
+    return ""
+
+
 def load_scaled_ensemble(deployment: Deployment) -> Ensemble:
     """Return the wanted version of a deployment with only the copies that its load asks for."""
     ensemble = load_version_ensemble(deployment.version_id)

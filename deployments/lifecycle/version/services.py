@@ -8,6 +8,7 @@ from django.db.models import Count, Max, Q
 from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.version.hours import schedule_running_hours
 from deployments.lifecycle.version.selectors import (
+    find_compose_file,
     find_readable_ensemble,
     has_ever_run,
     list_retained_versions,
@@ -34,6 +35,7 @@ def create_version(
     follows: int | None = None,
     restores: int | None = None,
     overrides: Overrides | None = None,
+    inherited_compose_file: str = "",
 ) -> Version:
     """Store a version. The first one comes before its deployment, in the same transaction."""
     source, compose_file = detach_compose_file(source)
@@ -41,7 +43,7 @@ def create_version(
         deployment_id=deployment_id,
         number=number,
         source=source,
-        compose_file=compose_file or None,
+        compose_file=compose_file or inherited_compose_file or None,
         ensemble=serialize_ensemble(ensemble),
         author=author,
         note=note,
@@ -68,7 +70,7 @@ def create_next_version(
 ) -> Version:
     """Store the next version of a locked deployment, before the engine is told to want it.
 
-    By default it has the `overrides` of the current version.
+    By default it has the `overrides` of the current version, and the compose file of that or of the restored one.
     """
     wanted = deployment.version
     if deployment.update is not None:
@@ -76,6 +78,7 @@ def create_next_version(
     else:
         follows = wanted.number if has_ever_run(deployment) else None
     number = compute_next_version_number(deployment)
+    origin = deployment.versions.get(number=restores) if restores else wanted
     return create_version(
         deployment.pk,
         number,
@@ -86,6 +89,7 @@ def create_next_version(
         follows=follows,
         restores=restores,
         overrides=wanted.overrides if overrides is None else overrides,
+        inherited_compose_file=find_compose_file(origin),
     )
 
 

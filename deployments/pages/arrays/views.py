@@ -29,7 +29,7 @@ from deployments.pages.arrays.tasks import load_task_page
 from deployments.pages.form.array_fields import ARRAY_NEW
 from deployments.pages.pipeline import load_pipeline
 from deployments.placement.consent.rules import CONSENT_NEEDED
-from deployments.placement.consent.views import accept_posted_sites
+from deployments.placement.price.views import invoke_with_answers
 from deployments.spec.ensemble.document import deserialize_ensemble
 from deployments.storage.results.retention import describe_unfetched_results
 from node.actors.invocation import can_invoke
@@ -120,9 +120,7 @@ def array_retry(request: HttpRequest, array: str) -> HttpResponse:
     """Run the failed and cancelled tasks again, or ask first because of their price."""
     array_row = _get_array_or_404(request, array)
     try:
-        retried_count = invoke_as_user(
-            request, RETRY, {"ID": array_row.pk, "Agreed": bool(request.POST.get("agreed"))}
-        )["Again"]
+        retried_count = invoke_with_answers(request, RETRY, {"ID": array_row.pk})["Again"]
     except Refusal as refusal:
         if refusal.code == ABOVE_LIMIT and array_row.owner_id == get_caller_identity(request).pk:
             return render(
@@ -147,9 +145,7 @@ def array_rerun(request: HttpRequest, array: str) -> HttpResponse:
         messages.warning(request, f"{array_row.name} has not ended. Wait for its end, or cancel it first.")
         return redirect("array", array)
     try:
-        accept_posted_sites(request)
-        payload = build_rerun_request(array_row) | {"Agreed": bool(request.POST.get("agreed"))}
-        new_id = invoke_as_user(request, ARRAY_NEW, payload)["Array"]["ID"]
+        new_id = invoke_with_answers(request, ARRAY_NEW, build_rerun_request(array_row))["Array"]["ID"]
     except Refusal as refusal:
         if refusal.code in (ABOVE_LIMIT, CONSENT_NEEDED):
             context = {"it": array_row, "question": refusal.detail, "consent": refusal.members.get("consent")}

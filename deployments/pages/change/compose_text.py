@@ -1,4 +1,4 @@
-"""The page "Change" shows a person's compose file in place of its translation, whenever both mean the same."""
+"""The pages show a person's compose file in place of its translation, whenever both mean the same."""
 
 import shlex
 from collections.abc import Iterator, Mapping
@@ -6,7 +6,8 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from capabilities.rules.refusal import Refusal
-from deployments.models import Deployment
+from deployments.lifecycle.version.selectors import find_compose_file
+from deployments.models import Version
 from deployments.pages.editor import convert_to_ensemble_text
 from deployments.pages.rules.settings import parse_variable_lines, read_service_settings
 from deployments.spec.ensemble.model import Ensemble
@@ -18,20 +19,18 @@ from deployments.submission.kept_options import build_placement_edits
 
 @dataclass(frozen=True)
 class ComposeEditor:
-    """Converts between the compose files and the ensembles of a deployment, from its version `number` on."""
+    """Converts between the compose files and the ensembles of a deployment, starting from one of its versions."""
 
-    deployment: Deployment
-    number: int
+    version: Version
 
     @cached_property
     def stored_file(self) -> str:
-        """The last compose file that was submitted; empty if there is none."""
-        versions = self.deployment.versions.filter(number__lte=self.number).exclude(compose_file=None)
-        return versions.order_by("-number").values_list("compose_file", flat=True).first() or ""
+        """The compose file from which the version descends; empty if there is none."""
+        return find_compose_file(self.version)
 
     def translate(self, text: str) -> str:
         """Return the ensemble for a text. A machine that was chosen outside the file stays. Raise Refusal."""
-        translation = convert_to_ensemble_text(text, self.deployment)
+        translation = convert_to_ensemble_text(text, self.version.deployment)
         if translation == text or self._chosen_placement is None:
             return translation
         written = _parse_written(translation)
@@ -58,15 +57,20 @@ class ComposeEditor:
 
     @cached_property
     def _chosen_placement(self) -> Ensemble | None:
-        """The current ensemble, if something other than its compose file has tied it to machines."""
-        current = _parse_written(self.deployment.source) if self.stored_file else None
+        """The version's ensemble, if something other than its compose file has tied it to machines."""
+        current = _parse_written(self.version.source) if self.stored_file else None
         if current is None or not _is_pinned(current):
             return None
         try:
-            own = _parse_written(convert_to_ensemble_text(self.stored_file, self.deployment))
+            own = _parse_written(convert_to_ensemble_text(self.stored_file, self.version.deployment))
         except Refusal:
             return None
         return None if own is None or _is_pinned(own) else current
+
+
+def express_version_as_compose(version: Version) -> str:
+    """Return the compose file that yields a version; empty if there is none."""
+    return ComposeEditor(version).express_as_compose(version.source)
 
 
 def _parse_written(text: str) -> Ensemble | None:

@@ -12,7 +12,7 @@ from deployments.engine.update.changes import map_running_nodes
 from deployments.pages.change.views import get_permitted_deployment
 from deployments.pages.tabs.header import DeploymentHeader
 from deployments.placement.consent.rules import CONSENT_NEEDED
-from deployments.placement.consent.views import accept_posted_sites
+from deployments.placement.price.views import invoke_with_answers
 from node.capability.rules.money import ABOVE_LIMIT
 from node.pages.requests import invoke_as_user
 from node.selectors import nodes_visible_to, peers_visible_to
@@ -46,12 +46,8 @@ def deployment_move(request: HttpRequest, pk: str) -> HttpResponse:
             "FromCopy": context["from_copy"],
         }
         try:
-            accept_posted_sites(request)
             context["route"] = invoke_as_user(request, MOVE, payload | {"DryRun": True})
-            if (
-                "move" in form
-                and invoke_as_user(request, MOVE, payload | {"Agreed": bool(form.get("agreed"))})["Nodes"]
-            ):
+            if "move" in form and invoke_with_answers(request, MOVE, payload)["Nodes"]:
                 messages.info(request, f"{deployment.name} begins to move.")
                 return redirect("deployment", pk=pk)
         except Refusal as refusal:

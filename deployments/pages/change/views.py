@@ -21,7 +21,7 @@ from deployments.operations.change import selectors
 from deployments.operations.change.messages import NUMBER_MAX, ChangePlanResponse
 from deployments.operations.change.selectors import UPDATE
 from deployments.pages.allowances import grant_posted_allowances, list_grantable_from_source
-from deployments.pages.change.compose_text import ComposeEditor
+from deployments.pages.change.compose_text import ComposeEditor, express_version_as_compose
 from deployments.pages.change.corrected_files import UnfinishedJob
 from deployments.pages.change.forms import (
     ServiceForm,
@@ -36,14 +36,16 @@ from deployments.pages.change.review import (
     rebase_draft,
 )
 from deployments.pages.editor import convert_to_ensemble_text, list_editor_problems
-from deployments.pages.rules.text_diff import compute_text_difference
+from deployments.pages.rules.text_diff import TextDifference, compute_text_difference
 from deployments.pages.tabs.header import DeploymentHeader
 from deployments.placement.consent.views import accept_posted_sites
+from deployments.placement.price.forms import format_shown_price, require_shown_price
+from deployments.placement.price.views import invoke_with_answers
 from deployments.rules.overrides import list_edited_settings
 from deployments.selectors import describe_access_denial, visible_to
 from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.formats.attached_compose import attach_compose_file
-from node.capability.rules.money import ABOVE_LIMIT
+from node.capability.rules.money import ABOVE_LIMIT, HourlyTotal, Money
 from node.pages.requests import (
     flash_refusals,
     invoke_as_user,
@@ -76,18 +78,14 @@ def deployment_change(request: HttpRequest, pk: str) -> HttpResponse:
     deployment = get_permitted_deployment(request, pk, UPDATE)
     if request.method != "POST":
         version = _find_requested_version(deployment, request.GET.get("from")) or deployment.version
-        editor = ComposeEditor(deployment, version.number)
-        compose_file = "" if "translation" in request.GET else editor.express_as_compose(version.source)
+        compose_file = "" if "translation" in request.GET else express_version_as_compose(version)
         draft = VersionDraft(version.source, deployment.version.number, compose_file=compose_file)
         return _render_editor(request, deployment, draft)
     text = request.POST.get("source", "").replace("\r\n", "\n")
     draft = VersionDraft(text, _parse_version_number(request.POST.get("base")) or deployment.version.number)
     if "edit" in request.POST:
         return _render_editor(request, deployment, draft)
-    bound_forms, editor = (
-        bind_service_forms(request.POST),
-        ComposeEditor(deployment, deployment.version.number),
-    )
+    bound_forms, editor = bind_service_forms(request.POST), ComposeEditor(deployment.version)
     try:
         grant_posted_allowances(request, deployment.owner)
         accept_posted_sites(request)
@@ -99,9 +97,7 @@ def deployment_change(request: HttpRequest, pk: str) -> HttpResponse:
         draft = VersionDraft(edited, draft.base, compose_file=compose_file)
         refusal = None
         if "apply" in request.POST:
-            refusal = _apply(
-                request, deployment, UPDATE, {"EnsembleID": pk} | _build_payload(deployment, draft)
-            )
+            refusal = _apply(request, deployment, UPDATE, _build_payload(deployment, draft))
             if refusal is None:
                 return redirect("deployment", pk=pk)
             deployment.refresh_from_db()
@@ -129,7 +125,7 @@ def deployment_continue(request: HttpRequest, pk: str) -> HttpResponse:
         try:
             text = job.replace_folder(get_caller_identity(request), request.POST.get("folder", ""))
             payload: dict[str, object] = {"Ensemble": text}
-            if (refusal := _apply(request, deployment, UPDATE, {"EnsembleID": pk} | payload)) is None:
+            if (refusal := _apply(request, deployment, UPDATE, payload)) is None:
                 return redirect("deployment", pk=pk)
             # The review asks about a price, and for the consent to another site.
             return _render_review(
@@ -155,12 +151,12 @@ def deployment_rollback(request: HttpRequest, pk: str, number: int) -> HttpRespo
         with flash_refusals(request):
             accept_posted_sites(request)
     elif request.method == "POST":
-        refusal = _apply(request, deployment, ROLLBACK, {"ID": pk, "To": version.number})
+        refusal = _apply(request, deployment, ROLLBACK, {"To": version.number})
         if refusal is None:
             return redirect("deployment", pk=pk)
         deployment.refresh_from_db()
     with flash_refusals(request):
-        draft = VersionDraft(version.source, deployment.version.number)
+        draft = _build_draft(deployment, version)
         return _render_review(request, deployment, draft, {"To": version.number}, refusal)
     return redirect("deployment-versions", pk=pk)
 
@@ -210,7 +206,7 @@ def deployment_versions(request: HttpRequest, pk: str) -> HttpResponse:
         "after": after,
         "difference": difference,
         "lines": group_difference_lines(difference),
-        "text": compute_text_difference(before.source if before else "", after.source) if readable else None,
+        "text": _diff_texts(before, _build_draft(deployment, after)) if readable else None,
     }
     return render(request, "deployments/change/versions.html", context)
 
@@ -221,19 +217,34 @@ def _apply(
     """Invoke a behavior that makes a version, with the options of the review. Return why it has not."""
     form = request.POST
     options = {
+        "EnsembleID" if path == UPDATE else "ID": deployment.pk,
         "Note": form.get("note", "").strip(),
         "BaseVersion": _parse_version_number(form.get("base")),
         "Canary": int(bool(form.get("canary"))),
-        "Agreed": bool(form.get("agreed")),
         "Resume": bool(form.get("resume")),
     }
     try:
-        response = invoke_as_user(request, path, payload | options)
+        require_shown_price(request, lambda: _get_charged_price(_fetch_plan(request, deployment, payload)))
+        response = invoke_with_answers(request, path, payload | options)
     except Refusal as refusal:
         return refusal
     if not response["Changed"]:
         messages.info(request, f"Nothing differs: {deployment.name} stays at version {response['Version']}.")
     return None
+
+
+def _fetch_plan(
+    request: HttpRequest, deployment: Deployment, payload: dict[str, object]
+) -> ChangePlanResponse:
+    plan = invoke_as_user_typed(request, f"{UPDATE}/plan", {"ID": deployment.pk} | payload)
+    assert isinstance(plan, ChangePlanResponse)
+    return plan
+
+
+def _get_charged_price(plan: ChangePlanResponse) -> HourlyTotal:
+    """Return the price after a change. The machines of this site cost its people nothing."""
+    amounts = plan.price_after.get("amounts", []) if plan.lent else []
+    return HourlyTotal(tuple(map(Money.parse, amounts)))
 
 
 def _build_payload(deployment: Deployment, draft: VersionDraft) -> dict[str, object]:
@@ -252,8 +263,7 @@ def _render_review(
     payload: dict[str, object],
     refusal: Refusal | None,
 ) -> HttpResponse:
-    plan = invoke_as_user_typed(request, f"{UPDATE}/plan", {"ID": deployment.pk} | payload)
-    assert isinstance(plan, ChangePlanResponse)
+    plan = _fetch_plan(request, deployment, payload)
     lines = group_difference_lines(plan.difference)
     wanted = load_version_ensemble(deployment.version_id).allocations
     recent = selectors.defer_version_documents(deployment.versions.order_by("-number"))[:RECENT_SHOWN]
@@ -264,6 +274,7 @@ def _render_review(
         "head": DeploymentHeader(request, deployment, "change", alone=True),
         "draft": draft,
         "plan": plan,
+        "shown_price": format_shown_price(_get_charged_price(plan)),
         "rollback_to": payload.get("To"),
         "number": compute_next_version_number(deployment),
         "difference": plan.difference,
@@ -271,7 +282,7 @@ def _render_review(
         "gaps": list_allocations_with_gap(lines),
         "runs": deployment.running_at is not None and deployment.completed_at is None,
         "has_copies": any(name in wanted and wanted[name].copy_of for name in plan.difference.starting),
-        "text": compute_text_difference(*_choose_compared_texts(deployment, draft)),
+        "text": _diff_texts(deployment.version, draft),
         "entries": selectors.build_history_entries(recent),
         "refusal": None if is_explained else refusal,
         "sent": request.POST,
@@ -282,11 +293,18 @@ def _render_review(
     )
 
 
-def _choose_compared_texts(deployment: Deployment, draft: VersionDraft) -> tuple[str, str]:
-    """Return the compose files of the wanted version and the draft if both have one, and else their ensembles."""
-    editor = ComposeEditor(deployment, deployment.version.number)
-    wanted = draft.compose_file and editor.express_as_compose(deployment.source)
-    return (wanted, draft.compose_file) if wanted else (deployment.source, draft.text)
+def _build_draft(deployment: Deployment, version: Version) -> VersionDraft:
+    compose_file = express_version_as_compose(version)
+    return VersionDraft(version.source, deployment.version.number, compose_file=compose_file)
+
+
+def _diff_texts(before: Version | None, after: VersionDraft) -> TextDifference:
+    """Compare the compose files if both sides have one, and else the ensembles."""
+    if before is None:
+        return compute_text_difference("", after.shown)
+    if after.compose_file and (compose_file := express_version_as_compose(before)):
+        return compute_text_difference(compose_file, after.compose_file)
+    return compute_text_difference(before.source, after.text)
 
 
 def _render_editor(

@@ -23,23 +23,25 @@ REQUESTS_MAX: Final = 20
 class RecentBids:
     """Gives a plan the recent answer of a site to the same request, and asks only if there is none.
 
-    With `asks=False` it never waits for another site. `unasked` has the DIDs of the sites whose answer is missing.
+    Without `may_request` it never waits for another site. With `refresh` it replaces the recent answers, as a
+    submission needs the current price. `unasked` has the DIDs of the sites whose answer is missing.
     """
 
-    def __init__(self, *, may_request: bool) -> None:
+    def __init__(self, *, may_request: bool, refresh: bool = False) -> None:
         self._may_request = may_request
+        self._refresh = refresh
         self.unasked: set[str] = set()
 
     def __call__(self, peer: Peer, request: Mapping[str, Any]) -> Any:
         """Return the site's answer to a bid request. Raise Refusal if there is none."""
         digest = hashlib.sha256(json.dumps(request, sort_keys=True).encode()).hexdigest()
         key, silent = f"form-bids:{peer.did}:{digest}", f"form-silent:{peer.did}"
-        if (cached := cache.get(key)) is not None:
+        if not self._refresh and (cached := cache.get(key)) is not None:
             return cached
         # Otherwise each size would wait for a site that is down.
         if reason := cache.get(silent):
             raise Refusal("no_answer", reason)
-        if not (self._may_request and _take_request_slot(peer)):
+        if not (self._may_request and (self._refresh or _take_request_slot(peer))):
             self.unasked.add(peer.did)
             raise Refusal("no_answer", "it has not been asked yet")
         try:

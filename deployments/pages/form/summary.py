@@ -25,6 +25,7 @@ from deployments.placement.bids.services.bidding import compute_demand
 from deployments.placement.consent.rules import Machines
 from deployments.placement.consent.selectors import resolve_allowed_sites
 from deployments.placement.plan.services import PlacementPlan, plan_placement
+from deployments.placement.price.forms import format_shown_price
 from deployments.placement.services.choice import parse_bid_price
 from deployments.rules.reasons import describe_reason
 from deployments.spec.ensemble.parse import parse_ensemble
@@ -130,6 +131,11 @@ class DraftSummary:
     def costs(self) -> str:
         """The amount for an hour; empty if it costs nothing."""
         return " and ".join(money.words for money in self.price.amounts if money.amount)
+
+    @property
+    def shown_price(self) -> str:
+        """The price as the form sends it back."""
+        return format_shown_price(self.price)
 
 
 @dataclass(slots=True)

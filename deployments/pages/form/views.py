@@ -46,11 +46,14 @@ from deployments.pages.form.page import (
 )
 from deployments.pages.form.predecessors import format_results_choice, format_waits
 from deployments.pages.form.preselection import preselect_project, preselect_size
+from deployments.pages.form.recent_bids import RecentBids
 from deployments.pages.form.repository import translate_repository
-from deployments.pages.form.summary import DeployFormOptions
+from deployments.pages.form.summary import DeployFormOptions, DraftPlanner
 from deployments.placement.consent.rules import CONSENT_NEEDED, Machines
 from deployments.placement.consent.selectors import resolve_allowed_sites
 from deployments.placement.consent.views import accept_posted_sites
+from deployments.placement.price.forms import require_shown_price
+from deployments.placement.price.views import invoke_with_answers
 from deployments.rules import states
 from deployments.rules.overrides import Setting
 from deployments.selectors import visible_to
@@ -64,6 +67,7 @@ from deployments.statements.groups import format_subject
 from deployments.storage.secret.selectors import load_usable_secrets
 from deployments.storage.secret.services import list_missing_secrets
 from deployments.submission.compose_file import translate_if_compose
+from node.actors.invocation import can_invoke
 from node.capability.rules.money import ABOVE_LIMIT
 from node.machine.rules.ledger import STORED
 from node.pages.requests import invoke_as_user
@@ -313,7 +317,6 @@ def _build_payload(request: HttpRequest, draft: DeploymentDraft) -> dict[str, ob
         "Replace": options.replace,
         "Team": options.team,
         "After": parse_after_options(options.after, any_end=options.any_end),
-        "Agreed": bool(request.POST.get("agreed")),
     }
     if options.replace:  # the form shows these choices, so they replace those of the predecessor
         payload["Reset"] = [Setting.PLACEMENT, Setting.RESOURCES]
@@ -325,14 +328,17 @@ def _build_payload(request: HttpRequest, draft: DeploymentDraft) -> dict[str, ob
 def _deploy(request: HttpRequest, draft: DeploymentDraft) -> HttpResponse:
     try:
         payload = _build_payload(request, draft)
-        grant_posted_allowances(request, get_caller_identity(request))
+        identity, options = get_caller_identity(request), _read_options(request)
+        grant_posted_allowances(request, identity)
+        if can_invoke(identity, PLAN):  # otherwise the form has no summary
+            planner = DraftPlanner(identity, options, RecentBids(may_request=True, refresh=True))
+            require_shown_price(request, lambda: planner.summarize(draft).price)
         accept_posted_sites(request)
-        options = _read_options(request)
         if options.schedule_fields or has_schedule(str(payload["Ensemble"])):
             return _save_schedule(request, payload | options.schedule_fields, options.many)
         if options.many:
             return _run_array(request, payload, options.many)
-        response = invoke_as_user(request, NEW, payload)
+        response = invoke_with_answers(request, NEW, payload)
     except Refusal as refusal:
         if refusal.code == ABOVE_LIMIT:
             return _render_form(request, draft, question=refusal.detail)
@@ -352,7 +358,7 @@ def _run_array(request: HttpRequest, payload: dict[str, object], array_fields: A
         )
     shared = {key: value for key, value in payload.items() if key not in ("Queue", "Replace")}
     return redirect(
-        "array", invoke_as_user(request, ARRAY_NEW, shared | array_fields.request_fields)["Array"]["ID"]
+        "array", invoke_with_answers(request, ARRAY_NEW, shared | array_fields.request_fields)["Array"]["ID"]
     )
 
 
@@ -367,7 +373,7 @@ def _save_schedule(
         hint = 'empty the fields of "After" or of "Schedule"'
         raise Refusal("invalid_request", "a schedule cannot wait for other work", status=422, hint=hint)
     del payload["Queue"]  # every run waits for room
-    response = invoke_as_user(request, SCHEDULE_SET, {"Machines": Machines.ACCEPTED} | payload)
+    response = invoke_with_answers(request, SCHEDULE_SET, {"Machines": Machines.ACCEPTED} | payload)
     for warning in response["Warnings"]:
         messages.warning(request, warning)
     return redirect("schedule", response["Schedule"]["ID"])

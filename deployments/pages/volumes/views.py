@@ -15,12 +15,12 @@ from capabilities.rules.refusal import Refusal
 from deployments.pages.form.page import NEW
 from deployments.pages.volumes.forms import DownloadForm, NewVolumeForm, TargetVolumeForm
 from deployments.placement.consent.rules import CONSENT_NEEDED
-from deployments.placement.consent.views import accept_posted_sites
+from deployments.placement.price.views import invoke_with_answers
 from deployments.spec.ensemble.text.placeholders import escape_request_placeholders
 from deployments.storage.volume.selectors import FILES
 from node.capability.rules.money import ABOVE_LIMIT
 from node.models import Volume
-from node.pages.requests import invoke_as_user, require_page_capabilities
+from node.pages.requests import require_page_capabilities
 
 CREATE: Final = "/dms/node/volume/create"
 
@@ -67,15 +67,11 @@ def volume_download(request: HttpRequest) -> HttpResponse:
     if not form.is_valid():
         return _render_form(request, "download", form)
     try:
-        accept_posted_sites(request)
         volume = form.find_volume() or _create_volume(request, form)
         ensemble = escape_request_placeholders(form.build_download().build_ensemble(volume.node.peer_id))
-        payload = {
-            "Ensemble": json.dumps(ensemble, indent=2),
-            "Queue": True,
-            "Agreed": "agreed" in request.POST,
-        }
-        response = invoke_as_user(request, NEW, payload)
+        response = invoke_with_answers(
+            request, NEW, {"Ensemble": json.dumps(ensemble, indent=2), "Queue": True}
+        )
     except Refusal as refusal:
         return _render_form(request, "download", form, refusal)
     message = (
@@ -87,7 +83,7 @@ def volume_download(request: HttpRequest) -> HttpResponse:
 
 def _create_volume(request: HttpRequest, form: TargetVolumeForm) -> Volume:
     payload = {"Name": form.cleaned_data["name"], "Node": form.cleaned_data.get("machine", "")}
-    return Volume.objects.get(pk=invoke_as_user(request, CREATE, payload)["ID"])
+    return Volume.objects.get(pk=invoke_with_answers(request, CREATE, payload)["ID"])
 
 
 def _render_form(

@@ -14,15 +14,40 @@ from deployments.placement.consent.behaviors import CONSENT
 from deployments.placement.consent.rules import Stranger
 from deployments.placement.consent.selectors import list_sites_awaiting_consent, list_unaccepted_bidders
 from deployments.selectors import visible_to
+from deployments.submission.gate import AdmissionRequest
 from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
 
 SITES_MAX = 50
+PRICE_CHANGED = "The price has changed since you opened the page. Nothing has started."
 
 
 def accept_posted_sites(request: HttpRequest) -> None:
     """Accept the sites that the person has ticked in `deployments/consent.html`. Raise Refusal if that fails."""
     for site in request.POST.getlist("accept")[:SITES_MAX]:
         invoke_as_user(request, f"{CONSENT}/accept", {"Site": site})
+
+
+def has_site_price_changed(request: HttpRequest, strangers: list[Stranger]) -> bool:
+    """Say whether a ticked site asks another price than `deployments/consent.html` showed, and tell the person."""
+    form = request.POST
+    has_changed = any(
+        form.get(f"price:{stranger['site']}", stranger["price"]) != stranger["price"]
+        for stranger in strangers
+        if stranger["site"] in form.getlist("accept")
+    )
+    if has_changed:
+        messages.warning(request, PRICE_CHANGED)
+    return has_changed
+
+
+def ask_again_if_repriced(request: HttpRequest, deployment: Deployment) -> HttpResponse | None:
+    """Return the question about other owners anew if their price has changed. The banner shows that of past bids."""
+    if "accept" not in request.POST or deployment.owner_id != get_caller_identity(request).pk:
+        return None
+    strangers = AdmissionRequest.from_deployment(deployment).plan_placement().consent
+    if not has_site_price_changed(request, strangers):
+        return None
+    return render(request, "deployments/start.html", {"it": deployment, "consent": strangers})
 
 
 def build_consent_banner(request: HttpRequest, deployment: Deployment) -> dict[str, list[Stranger]]:
@@ -40,13 +65,15 @@ def work_places(request: HttpRequest) -> HttpResponse:
     """Show whose machines may run the person's work. A POST changes one choice."""
     require_page_capabilities(request, f"{CONSENT}/get")
     if request.method == "POST":
-        with flash_refusals(request):
-            messages.success(request, _apply_posted_choice(request))
         waiting = (
             visible_to(get_caller_identity(request))
             .filter(pk=request.POST.get("deployment", "")[:64])
             .first()
         )
+        with flash_refusals(request):
+            if waiting and (question := ask_again_if_repriced(request, waiting)):
+                return question
+            messages.success(request, _apply_posted_choice(request))
         return redirect("deployment", pk=waiting.pk) if waiting else redirect("work-places")
     person = get_caller_identity(request)
     chosen, root = invoke_as_user(request, f"{CONSENT}/get", {}), is_root(person)

@@ -1,4 +1,7 @@
-"""The form with which people set the price above which they want to be asked."""
+"""The form with which people set their price limit, and their answers to questions about a price."""
+
+from collections.abc import Mapping
+from typing import Any
 
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
@@ -6,7 +9,10 @@ from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect
 from django.views.decorators.http import require_POST
 
-from node.capability.rules.money import Money
+from capabilities.rules.refusal import Refusal
+from deployments.placement.consent.rules import CONSENT_NEEDED
+from deployments.placement.consent.views import PRICE_CHANGED, accept_posted_sites, has_site_price_changed
+from node.capability.rules.money import ABOVE_LIMIT, Money
 from node.pages.requests import flash_refusals, invoke_as_user
 
 LIMIT = "/dms/node/deployment/price/limit"
@@ -25,3 +31,36 @@ def price_limit(request: HttpRequest) -> HttpResponse:
         )
         messages.success(request, message)
     return redirect("quota")
+
+
+def invoke_with_answers(request: HttpRequest, path: str, payload: Mapping[str, object]) -> dict[str, Any]:
+    """Invoke a behavior, and answer its questions about a site or a price as the person has on the page.
+
+    An answer counts only if the behavior still asks the same question. Otherwise its Refusal is raised.
+    """
+    answered: set[str] = set()
+    while True:
+        try:
+            return invoke_as_user(request, path, payload)
+        except Refusal as refusal:
+            if refusal.code in answered or not _is_answered(request, refusal):
+                raise
+            answered.add(refusal.code)
+            if refusal.code == CONSENT_NEEDED:
+                accept_posted_sites(request)
+            else:
+                payload = {**payload, "Agreed": True}
+
+
+def _is_answered(request: HttpRequest, refusal: Refusal) -> bool:
+    if refusal.code == CONSENT_NEEDED:
+        strangers = refusal.members["consent"]
+        is_ticked = any(stranger["site"] in request.POST.getlist("accept") for stranger in strangers)
+        return is_ticked and not has_site_price_changed(request, strangers)
+    if refusal.code != ABOVE_LIMIT or "agreed" not in request.POST:
+        return False
+    # The page sends back the question that it has asked, which names the price.
+    if request.POST["agreed"] != refusal.detail:
+        messages.warning(request, PRICE_CHANGED)
+        return False
+    return True

@@ -57,7 +57,13 @@ def test_form_asks_for_confirmation_above_the_price_limit(people):
     asked = browser.post("/deployments/new/", form).content.decode()
     assert f"it costs {SUM}; your limit is 0.03 EUR an hour" in asked
     assert not Deployment.objects.exists()
-    assert browser.post("/deployments/new/", form | {"agreed": "1"}).status_code == 302
+    agreed = {"agreed": f"it costs {SUM}; your limit is 0.03 EUR an hour"}
+    assert f'name="agreed" value="{agreed["agreed"]}"' in asked
+    Node.objects.update(price=LAB | {"amount": "9"})
+    asked_again = browser.post("/deployments/new/", form | agreed).text
+    assert "The price has changed" in asked_again and "it costs 9.04 EUR" in asked_again
+    Node.objects.update(price=LAB)
+    assert browser.post("/deployments/new/", form | agreed).status_code == 302
     browser.post("/account/price/", {"limit": "0.04 EUR"})
     assert browser.post("/deployments/new/", form).status_code == 302
     assert Deployment.objects.count() == 2
@@ -80,9 +86,11 @@ def test_restart_asks_for_confirmation_above_the_price_limit(people, price, said
     assert deployment_advance(deployment.pk) == "Completed"
     Node.objects.update(price=price)
     browser.post("/account/price/", {"limit": "0.03 EUR"})
-    assert f"Not started yet: {said}; your limit" in browser.post(f"{page}/start/").content.decode()
+    asked = browser.post(f"{page}/start/")
+    assert f"Not started yet: {said}; your limit" in asked.text
+    assert browser.post(f"{page}/start/", {"agreed": "it costs 0.035 EUR an hour"}).status_code == 200
     assert Deployment.objects.get().status == "Completed"
-    assert browser.post(f"{page}/start/", {"agreed": "1"}).status_code == 302
+    assert browser.post(f"{page}/start/", {"agreed": asked.context["question"]}).status_code == 302
     assert Deployment.objects.get().status == "Provisioning"
 
 

@@ -5,9 +5,10 @@ from typing import Any
 
 import pytest
 from django.test import Client
+from django.urls import reverse
 from django.utils import timezone
 
-from deployments.models import Part
+from deployments.models import Part, Version
 from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.formats.attached_compose import attach_compose_file
 from deployments.spec.translate.compose import translate_compose
@@ -281,6 +282,33 @@ def test_change_shows_the_own_compose_file_also_after_edits(scene: Scene, is_pin
     shown = get_editor_text(pages)
     assert all(part in shown for part in ("web:2  # the front", "${PAGE:-index}", "5$$", "replicas"))
     assert {node.peer for node in parse_ensemble(scene.row.source).written.nodes.values()} == {peer}
+
+
+@pytest.mark.parametrize("is_from_older_release", [False, True])
+def test_rollback_brings_back_the_compose_file(scene: Scene, is_from_older_release: bool) -> None:
+    scene.key = scene.ask("new", Ensemble=COMPOSE, Name="shop")["EnsembleID"]
+    scene.work()
+    pages = Pages(scene)
+    pages.post("change/", 302, source=COMPOSE + "    user: nobody\n", base=1, apply=1)
+    scene.work()
+
+    def assert_only_the_user_is_removed(path: str) -> None:
+        page = pages.client.get(pages.base + path)
+        assert (page.context["text"].added, page.context["text"].removed) == (0, 1)
+        assert "${PAGE:-index}" in page.text
+
+    rollback = reverse("deployment-rollback", args=[scene.key, 1]).removeprefix(pages.base)
+    assert_only_the_user_is_removed(rollback)
+    pages.post(rollback, 302, base=2, apply=1)
+    scene.work()
+    if is_from_older_release:
+        Version.objects.filter(number=3).update(compose_file=None)
+    assert get_editor_text(pages) == COMPOSE
+    assert_only_the_user_is_removed("versions/")
+    assert "# The shop" in pages.get("versions/?after=1")
+    scene.ask("update/scale", ID=scene.key, Replicas={"web": 2})
+    # It no longer depends on earlier versions, which are deleted in time.
+    assert scene.row.version.compose_file == COMPOSE
 
 
 def test_change_shows_the_translation_of_a_file_that_needs_local_values(scene: Scene) -> None:
