@@ -52,7 +52,7 @@ from deployments.pages.form.summary import DeployFormOptions, DraftPlanner
 from deployments.placement.consent.rules import CONSENT_NEEDED, Machines
 from deployments.placement.consent.selectors import resolve_allowed_sites
 from deployments.placement.consent.views import accept_posted_sites
-from deployments.placement.price.forms import require_shown_price
+from deployments.placement.price.forms import ABOVE_SHOWN_PRICE, require_shown_price
 from deployments.placement.price.views import invoke_with_answers
 from deployments.rules import states
 from deployments.rules.overrides import Setting
@@ -340,7 +340,7 @@ def _deploy(request: HttpRequest, draft: DeploymentDraft) -> HttpResponse:
             return _run_array(request, payload, options.many)
         response = invoke_with_answers(request, NEW, payload)
     except Refusal as refusal:
-        if refusal.code == ABOVE_LIMIT:
+        if refusal.code in (ABOVE_LIMIT, ABOVE_SHOWN_PRICE):
             return _render_form(request, draft, question=refusal.detail)
         if refusal.code == CONSENT_NEEDED:
             return _render_form(request, draft, consent=refusal.members["consent"])

@@ -10,6 +10,7 @@ from node.capability.rules.money import HourlyTotal, parse_money_or_none
 from node.models import Peer
 
 SHOWN_PRICE: Final = "shown_price"
+ABOVE_SHOWN_PRICE: Final = "above_shown_price"
 
 
 def format_shown_price(price: HourlyTotal) -> str:
@@ -25,4 +26,6 @@ def require_shown_price(request: HttpRequest, fetch_price: Callable[[], HourlyTo
     if (price := fetch_price()).exceeds(shown):
         before = HourlyTotal(shown.amounts).words if shown.exceeds(HourlyTotal()) else "no charge"
         detail = f"it costs {price.words} now, but the form showed {before}"
-        raise Refusal("price_changed", detail, status=409, hint="press the button again to accept this price")
+        raise Refusal(
+            ABOVE_SHOWN_PRICE, detail, status=409, hint="press the button again to accept this price"
+        )

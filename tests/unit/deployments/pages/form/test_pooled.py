@@ -71,7 +71,9 @@ def test_form_does_not_submit_above_the_price_that_it_showed(browser, there, opt
     for price, before in (("0.30", "no charge"), ("0.40", "0.30 EUR an hour")):
         there.price = price
         page = browser.post(NEW, form | read_hidden_fields(page))
-        assert f"It costs {price} EUR an hour now, but the form showed {before}" in page.text
+        assert (
+            f"Not deployed yet: it costs {price} EUR an hour now, but the form showed {before}" in page.text
+        )
     assert not model.objects.exists()
     there.price = "0.35"
     assert browser.post(NEW, form | read_hidden_fields(page)).status_code == 302
