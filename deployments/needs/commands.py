@@ -13,8 +13,9 @@ MACHINE: Final = (find_machine_needs, data.find_container_needs)
 OTHER_WORK: Final = (data.find_predecessor_needs, data.find_service_needs)
 DELETION: Final = (*OTHER_WORK, data.find_results_needs)
 TOKENS: Final = (rights.find_role_needs, data.find_predecessor_needs, find_machine_needs)
+DATASETS: Final = (data.find_dataset_needs, data.find_stopped_dataset_needs)
 # Secrets, datasets and allowances also come with a team.
-MEMBERSHIP: Final = (*TOKENS, data.find_secret_needs, data.find_dataset_needs)
+MEMBERSHIP: Final = (*TOKENS, data.find_secret_needs, data.find_stopped_secret_needs, *DATASETS)
 
 AT_RISK: Final[dict[str, tuple[NeedFinder, ...]]] = {
     "/dms/allowance/withdraw": PLACE,
@@ -56,11 +57,11 @@ AT_RISK: Final[dict[str, tuple[NeedFinder, ...]]] = {
     "/dms/node/quota/set": (rights.find_quota_needs,),
     "/dms/node/vm/image/delete": (data.find_disk_image_needs,),
     "/dms/node/vm/stop": OTHER_WORK,
-    "/dms/node/volume/assign": (data.find_volume_needs,),
+    "/dms/node/volume/assign": (data.find_volume_needs, data.find_stopped_volume_needs),
     "/dms/node/volume/copy": (data.find_volume_needs,),
-    "/dms/node/volume/dataset/audience": (data.find_dataset_needs, *PLACE),
-    "/dms/node/volume/dataset/publish": (data.find_dataset_needs, *PLACE),  # it can set the audience
-    "/dms/node/volume/dataset/withdraw": (data.find_dataset_needs,),
+    "/dms/node/volume/dataset/audience": (*DATASETS, *PLACE),
+    "/dms/node/volume/dataset/publish": (*DATASETS, *PLACE),  # it can set the audience
+    "/dms/node/volume/dataset/withdraw": DATASETS,
     "/dms/node/volume/delete": (data.find_volume_needs,),
     "/dms/node/volume/restore": (data.find_volume_needs,),
     "/dms/node/workers/end": (*MACHINE, *OTHER_WORK),

@@ -1,4 +1,4 @@
-"""The secrets, datasets, volumes, containers and other work that pending work needs."""
+"""The secrets, datasets, volumes, containers and other work that pending or stopped work needs."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -13,7 +13,7 @@ from deployments.lifecycle.chain.waits import has_ended, require_satisfiable_wai
 from deployments.lifecycle.version.pending_work import PlannedWork
 from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import ARRAY_SERIES_PREFIX, Allocation, Array, Deployment, Schedule, Transfer, Wait
-from deployments.needs.watch import Need, NeedCheck, for_pending_work
+from deployments.needs.watch import Need, NeedCheck, for_pending_work, for_stopped_work
 from deployments.operations.run.rules import RUN_OF, collect_dependency_conditions, get_one_off_service
 from deployments.operations.schedule.checks import build_run_submission
 from deployments.operations.schedule.messages import OneOff
@@ -36,8 +36,7 @@ from node.machine.services.kept_containers import list_counted_kept_containers
 from node.models import Volume
 
 
-@for_pending_work
-def find_secret_needs(work: PlannedWork) -> Iterator[NeedCheck]:
+def _iter_secret_checks(work: PlannedWork) -> Iterator[NeedCheck]:
     """Its owner has to find each of its secrets and registry logins."""
     owner, name_owners = work.by.owner, NameOwners.parse(work.by.name_owners)
     # A deployment has got its logins at its submission.
@@ -49,8 +48,7 @@ def find_secret_needs(work: PlannedWork) -> Iterator[NeedCheck]:
     return (partial(check_secret, name) for name in sorted(list_ensemble_secrets(ensemble)))
 
 
-@for_pending_work
-def find_dataset_needs(work: PlannedWork) -> Iterator[NeedCheck]:
+def _iter_dataset_checks(work: PlannedWork) -> Iterator[NeedCheck]:
     """Its datasets have to stay published to its owner."""
     yield lambda: require_mountable_datasets(work.by.owner, resolve_datasets(work))
 
@@ -77,8 +75,7 @@ def find_volume_homes(work: PlannedWork) -> dict[str, VolumeHomes]:
     return {name: homes.filter_existing() for name, homes in places.items()}
 
 
-@for_pending_work
-def find_volume_needs(work: PlannedWork) -> Iterator[NeedCheck]:
+def _iter_volume_checks(work: PlannedWork) -> Iterator[NeedCheck]:
     """Its volumes, named or not, have to keep their owner and their files."""
     for homes in find_volume_homes(work).values():
         yield from (
@@ -95,6 +92,15 @@ def _check_volume(volume: Volume) -> str:
     if Transfer.objects.filter(**same, target=volume.node, replace=True, state__in=TRANSFER_OPEN).exists():
         return f"files of its volume {format_volume_label(volume)} are replaced"
     return ""
+
+
+find_secret_needs = for_pending_work(_iter_secret_checks)
+find_dataset_needs = for_pending_work(_iter_dataset_checks)
+find_volume_needs = for_pending_work(_iter_volume_checks)
+# A start itself reports a missing machine or right, which can be given back. These may be gone for good by then.
+find_stopped_secret_needs = for_stopped_work(_iter_secret_checks)
+find_stopped_dataset_needs = for_stopped_work(_iter_dataset_checks)
+find_stopped_volume_needs = for_stopped_work(_iter_volume_checks)
 
 
 @for_pending_work

@@ -9,7 +9,7 @@ from django.db.models.functions import Cast
 
 from capabilities.models import Identity, TeamMembership
 from deployments.lifecycle.array_selectors import arrays_visible_to
-from deployments.lifecycle.version.pending_work import iter_planned_work
+from deployments.lifecycle.version.pending_work import build_stopped_filter, iter_planned_work
 from deployments.lifecycle.version.selectors import (
     iter_outdated_specs,
     list_versions_in_use,
@@ -38,8 +38,13 @@ def classify_consumer(consumer: SecretConsumer) -> ConsumerKind:
     return "schedule" if isinstance(consumer, Schedule) else "array"
 
 
+def is_stopped(consumer: SecretConsumer) -> bool:
+    """Say whether a user needs the secret only if somebody starts it again."""
+    return isinstance(consumer, Deployment) and not consumer.expected_to_run
+
+
 def list_secret_consumers(secrets: Iterable[Secret]) -> dict[int, list[SecretConsumer]]:
-    """Return the schedules, running arrays and unfinished deployments that use each secret, each kind oldest first."""
+    """Return the schedules, running arrays, and unfinished or stopped deployments that use each secret."""
     wanted = list(secrets)
     consumers: dict[int, list[SecretConsumer]] = {row.pk: [] for row in wanted}
     members = TeamMembership.objects.filter(team__in={row.team_id for row in wanted if row.team_id})
@@ -63,8 +68,10 @@ def list_secret_consumers(secrets: Iterable[Secret]) -> dict[int, list[SecretCon
 
 
 def _iter_deployed_consumers(people: Q) -> Iterator[tuple[SecretConsumer, set[str]]]:
-    """Yield unfinished deployments with the secrets that they need now or in going back."""
-    rows = Deployment.objects.filter(people, EXPECTED_TO_RUN, site="", delete_wanted=False)
+    """Yield unfinished and stopped deployments with the secrets that they need now or in going back."""
+    rows = Deployment.objects.filter(
+        people, EXPECTED_TO_RUN | build_stopped_filter(), site="", delete_wanted=False
+    )
     naming = list_versions_in_use(rows).annotate(text=TEXT).filter(MENTIONS_SECRET)
     named = defaultdict[str, set[str]](set)
     for version, deployment in naming.values_list("pk", "deployment"):

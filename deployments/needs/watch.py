@@ -1,7 +1,7 @@
 """Checks needs before and after a command, and names the work that has lost something."""
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence, Set
+from collections.abc import Callable, Iterable, Sequence, Set
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -9,7 +9,7 @@ from typing import Final
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.snapshot import cache_reads
-from deployments.lifecycle.version.pending_work import PlannedWork, list_pending_work
+from deployments.lifecycle.version.pending_work import PlannedWork, list_pending_work, list_stopped_work
 from deployments.models import Array, Deployment, Schedule
 from deployments.needs.secret_users import classify_consumer, filter_visible_consumers
 from node.actors.impact import Recheck
@@ -40,12 +40,12 @@ NeedFinder = Callable[[], Iterable[Need]]
 
 def for_pending_work(list_checks: Callable[[PlannedWork], Iterable[NeedCheck]]) -> NeedFinder:
     """Turn a function that lists the checks of one piece of work into a finder for all pending work."""
+    return lambda: (Need(work.by, check) for work in list_pending_work() for check in list_checks(work))
 
-    def find_needs() -> Iterator[Need]:
-        for work in list_pending_work():
-            yield from (Need(work.by, check) for check in list_checks(work))
 
-    return find_needs
+def for_stopped_work(list_checks: Callable[[PlannedWork], Iterable[NeedCheck]]) -> NeedFinder:
+    """Turn such a function into a finder for the stopped deployments."""
+    return lambda: (Need(work.by, check) for work in list_stopped_work() for check in list_checks(work))
 
 
 def start_needs_watch(finders: Sequence[NeedFinder], caller: Identity) -> Recheck | None:

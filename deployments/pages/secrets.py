@@ -12,7 +12,12 @@ from django.views.decorators.http import require_http_methods, require_POST
 from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
 from deployments.access.sharing.teams import list_permitted_teams
-from deployments.needs.secret_users import classify_consumer, filter_visible_consumers, list_secret_consumers
+from deployments.needs.secret_users import (
+    classify_consumer,
+    filter_visible_consumers,
+    is_stopped,
+    list_secret_consumers,
+)
 from deployments.storage.secret.selectors import require_own_secret, secrets_visible_to
 from node.actors import invocation
 from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
@@ -56,7 +61,7 @@ def _render_page(request: HttpRequest, refusal: Refusal | None = None) -> HttpRe
         "rows": [
             (
                 row,
-                [(classify_consumer(user), user) for user in users[row.pk] if user in seen],
+                [(classify_consumer(user), user, is_stopped(user)) for user in users[row.pk] if user in seen],
                 may_delete and (row.owner_id == identity.pk or str(row.team) in teams),
             )
             for row in rows
@@ -85,7 +90,9 @@ def _store_secret(request: HttpRequest) -> HttpResponse:
     except Refusal as refusal:
         return _render_page(request, refusal)
     messages.success(request, f"{response['Name']} is {'stored' if response['New'] else 'changed'}.")
-    deployments = [user["Name"] for user in response["UsedBy"] if user["Kind"] == "deployment"]
+    deployments = [
+        user["Name"] for user in response["UsedBy"] if user["Kind"] == "deployment" and not user["Stopped"]
+    ]
     if restarted := [entry["Name"] for entry in response["Restarts"] if not entry["Problem"]]:
         messages.info(request, f"Restarting with the new value: {', '.join(restarted)}.")
     elif deployments and not response["New"]:

@@ -52,5 +52,5 @@ def test_registry_login_lets_its_owner_run_private_images(
     wait_for(lambda: "built\n" in site.cli("logs", "on-private").stdout, what="its log", every_s=0.5)
     wait_for_built_image(site, "dms-build.local/private")
     assert site.cli("image", "pull", image).returncode == 0
-    site.cli("registry", "logout", guarded.host)
+    site.cli("registry", "logout", guarded.host, "--force")
     assert "no logins" in site.cli("registry", "list").stdout

@@ -120,4 +120,4 @@ def test_restart_gets_the_new_secret_or_the_previous_one_while_its_site_is_offli
         assert f"T={VALUE}-2" in second.attrs["Config"]["Env"]
     idle.cli("heal")
     one.cli("stop", key, "--wait")
-    one.cli("secrets", "delete", "TOKEN")
+    one.cli("secrets", "delete", "TOKEN", "--force")

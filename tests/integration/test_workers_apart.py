@@ -289,7 +289,7 @@ def test_worker_node_gets_secrets_of_its_own_site_and_of_other_sites(bed: Bed, w
         assert site.cli("logs", key).stdout == "is ***\n"
         site.cli("stop", key, "--wait")
         assert site.cli("logs", key).stdout == "is ***\n"
-        site.cli("secrets", "delete", "TOKEN")
+        site.cli("secrets", "delete", "TOKEN", "--force")
     assert find_files_containing(value, *(one.home for one in (*bed.sites, *bed.workers))) == []
 
 

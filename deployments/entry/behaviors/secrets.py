@@ -17,6 +17,7 @@ from deployments.needs.secret_users import (
     SecretConsumer,
     classify_consumer,
     filter_visible_consumers,
+    is_stopped,
     list_secret_consumers,
 )
 from deployments.placement.consent.selectors import resolve_deployment_sites
@@ -139,7 +140,9 @@ def _try_restart(call: Call, allocation: Allocation) -> str:
 
 def _list_visible_consumers(identity: Identity, consumers: list[SecretConsumer]) -> list[SecretUser]:
     return [
-        SecretUser(id=consumer.pk, name=consumer.name, kind=classify_consumer(consumer))
+        SecretUser(
+            id=consumer.pk, name=consumer.name, kind=classify_consumer(consumer), stopped=is_stopped(consumer)
+        )
         for consumer in filter_visible_consumers(identity, consumers)
     ]
 
@@ -192,16 +195,11 @@ def secret_delete(call: Call, request: SecretDeleteRequest) -> SecretDeleteRespo
         seen = _list_visible_consumers(call.invoker, consumers)
         names = ", ".join(f"{consumer.display_name} ({consumer.id[:8]})" for consumer in seen[:SHOWN])
         others = f"{len(consumers) - len(seen)} of other people" if len(consumers) > len(seen) else ""
-        first = (
-            "delete the schedules and shut the rest down"
-            if "schedule" in map(classify_consumer, consumers)
-            else "shut them down"
-        )
         raise Refusal(
             "secret_in_use",
             f"{row.full_name} is used by {' and '.join(filter(None, (names, others)))}",
             status=409,
-            hint=f"{first} first, or delete it with --force: "
+            hint="change or delete them first, or delete it with --force: "
             f"their next start then fails ({DMS} secrets delete {row.name} --force)",
             reasons=tuple(
                 Reason("used", f"{consumer.display_name} uses it", consumer.id) for consumer in seen[:SHOWN]

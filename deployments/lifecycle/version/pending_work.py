@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 
-from django.db.models import Q
+from django.db.models import Exists, OuterRef, Q
 
 from capabilities.rules.snapshot import read_once
 from deployments.lifecycle.version.selectors import (
@@ -14,6 +14,7 @@ from deployments.lifecycle.version.selectors import (
 from deployments.models import (
     ARRAY_SERIES_PREFIX,
     ASLEEP,
+    EXPECTED_TO_RUN,
     PAUSED,
     PAUSED_INSTANCE,
     Allocation,
@@ -69,7 +70,7 @@ def iter_unplaced_allocations(owners: Iterable[int] | None = None) -> Iterator[U
 
 @dataclass(frozen=True, slots=True)
 class PlannedWork:
-    """An ensemble that will run without anybody asking again, and the row that will run it."""
+    """An ensemble that is to run later, and the row that will run it."""
 
     by: Deployment | Schedule | Array
     ensemble: Ensemble
@@ -135,6 +136,27 @@ def list_pending_work() -> list[PlannedWork]:
         PlannedWork(row, ensemble)
         for row in deployments
         if (ensemble := find_readable_ensemble(row.version_id))
+    ]
+
+
+def build_stopped_filter() -> Q:
+    """Match the ended services and the stopped jobs, which `start` would run again.
+
+    Of an owner's deployments with one name, only the newest counts, because it has replaced the others.
+    """
+    own = Q(site="", series="", delete_wanted=False)
+    newer = Deployment.objects.filter(
+        own, owner=OuterRef("owner"), name=OuterRef("name"), created_at__gt=OuterRef("created_at")
+    )
+    return own & ~EXPECTED_TO_RUN & (Q(only_tasks=False) | Q(desired=states.Desired.STOP)) & ~Q(Exists(newer))
+
+
+@read_once
+def list_stopped_work() -> list[PlannedWork]:
+    """Return what the stopped deployments would run at their next start."""
+    rows = Deployment.objects.filter(build_stopped_filter()).select_related("owner").order_by("created_at")
+    return [
+        PlannedWork(row, ensemble) for row in rows if (ensemble := find_readable_ensemble(row.version_id))
     ]
 
 

@@ -11,6 +11,7 @@ from capabilities.models import Identity
 from capabilities.people.naming import format_name_for_viewer, format_qualified_name
 from capabilities.services import can_see_all_deployments
 from deployments.models import DatasetVersion
+from deployments.needs.dataset_users import describe_dataset_users
 from deployments.storage.dataset.behaviors import PATH, build_dataset_items
 from deployments.storage.dataset.selectors import list_mountable_datasets, versions_visible_to
 from deployments.storage.volume.selectors import volumes_visible_to
@@ -43,10 +44,17 @@ def dataset_list(request: HttpRequest) -> HttpResponse:
     rows = list(listing.page.object_list)
     may, of_all = invocation.can_invoke(identity, f"{PATH}/withdraw"), can_see_all_deployments(identity)
     withdraws = [may and (of_all or row.dataset.owner_id == identity.pk) for row in rows]
+    users = describe_dataset_users(identity) if any(withdraws) else {}
     context = {
         "listing": listing,
         "rows": list(
-            zip(build_dataset_items(rows), withdraws, _list_mount_names(identity, rows), strict=True)
+            zip(
+                build_dataset_items(rows),
+                withdraws,
+                _list_mount_names(identity, rows),
+                [users.get(row.digest, []) for row in rows],
+                strict=True,
+            )
         ),
         "columns": COLUMNS,
     }

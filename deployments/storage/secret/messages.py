@@ -36,15 +36,18 @@ class SecretSetRequest(Message):
 
 
 class SecretUser(Message):
-    """An unfinished deployment, a schedule or a running array that uses a secret."""
+    """An unfinished or stopped deployment, a schedule or a running array that uses a secret."""
 
     id: str = Field(alias="ID")
     name: str = Field(alias="Name")
     kind: Literal["deployment", "schedule", "array"] = Field(alias="Kind")
+    stopped: bool = Field(False, alias="Stopped", description="It needs the secret when it is started again.")
 
     @property
     def display_name(self) -> str:
         """Its name in a sentence."""
+        if self.stopped:
+            return f"the stopped deployment {self.name}"
         return self.name if self.kind == "deployment" else f"the {self.kind} {self.name}"
 
 

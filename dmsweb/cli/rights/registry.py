@@ -46,7 +46,9 @@ def login(session: Session, host: str, username: str, password_stdin: bool, team
     session.show(response, text)
 
 
-@cli_command("logout", help="Forget a login; refused while an unfinished deployment uses it.", group=registry)
+@cli_command(
+    "logout", help="Forget a login; refused while a deployment, schedule or array uses it.", group=registry
+)
 @click.argument("host", default=HUB)
 @click.option(
     "--force", is_flag=True, help="Forget it even if it is in use. Workloads that use it cannot start again."

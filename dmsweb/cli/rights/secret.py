@@ -24,11 +24,13 @@ team_option = click.option("--team", default="", metavar="ORG/TEAM", help="The s
 
 def format_secret_users(users: Sequence[answers.SecretUser]) -> str:
     """Return the names of a secret's users with the beginnings of their ids."""
-    return ", ".join(f"{_format_kind_prefix(user)}{user['Name']} ({user['ID'][:8]})" for user in users)
+    return ", ".join(f"{_format_user_prefix(user)}{user['Name']} ({user['ID'][:8]})" for user in users)
 
 
-def _format_kind_prefix(user: answers.SecretUser) -> str:
-    """Return the words before the name of a user that is no deployment."""
+def _format_user_prefix(user: answers.SecretUser) -> str:
+    """Return the words before the name of a user that is no unfinished deployment."""
+    if user.get("Stopped"):
+        return "the stopped deployment "
     return "" if user.get("Kind", "deployment") == "deployment" else f"the {user['Kind']} "
 
 
@@ -61,7 +63,7 @@ def put(session: Session, name: str, file: str, restart: bool, team: str) -> Non
             out.print_line(
                 f"not restarted: {deployment}: {problem}" if problem else f"restarting {deployment}"
             )
-        deployments = [user for user in response["UsedBy"] if not _format_kind_prefix(user)]
+        deployments = [user for user in response["UsedBy"] if not _format_user_prefix(user)]
         if deployments and not restart and not response["New"]:
             out.print_line(
                 f"used by {format_secret_users(deployments)}; they get the new value when they restart"

@@ -187,6 +187,39 @@ def test_work_of_others_is_only_counted(site):
     ]
 
 
+def stop_deployment(site, deployment):
+    site.ask(site.alice, "shutdown", ID=deployment.pk)
+    run_until_settled(deployment)
+    return deployment
+
+
+def test_stopped_service_keeps_its_secret_until_it_is_replaced(site, client):
+    site.ask(site.alice, "secret/set", Name="KEY", Secret="a value")
+    lab = make_service()
+    lab["execution"]["environment"] = ["KEY=${secret:KEY}"]
+    deployment = stop_deployment(site, start_notebook(site, make_notebook(lab=lab)))
+    [secret] = site.ask(site.alice, "secret/list")["Secrets"]
+    assert [(user["ID"], user["Stopped"]) for user in secret["UsedBy"]] == [(deployment.pk, True)]
+    with pytest.raises(Refusal, match="KEY is used by the stopped deployment lab"):
+        site.ask(site.alice, "secret/delete", Name="KEY")
+    client.force_login(site.alice.user)
+    assert "It is used by lab (stopped)." in client.get(reverse("secrets")).text
+    start_notebook(site)
+    assert site.ask(site.alice, "secret/delete", Name="KEY")["UsedBy"] == []
+
+
+def test_stopped_service_is_named_before_its_dataset_is_withdrawn(site, client):
+    dataset = Dataset.objects.create(owner=site.alice, name="scans")
+    dataset.versions.create(number=1, state="ready", digest="a" * 64, size_bytes=1)
+    reader = make_service()
+    reader["execution"]["files"] = [{"path": "/data", "dataset": "scans"}]
+    stop_deployment(site, start_notebook(site, make_notebook(lab=reader)))
+    stopped = "the stopped deployment lab of alice"
+    assert stopped in decline_command(site.alice, "node/volume/dataset/withdraw", Name="scans")
+    client.force_login(site.alice.user)
+    assert f"the next start of {stopped}." in client.get(reverse("datasets")).text
+
+
 def test_deleting_an_unnamed_volume_warns_about_its_sleeping_deployment(site):
     deployment = fall_asleep(start_notebook(site))
     origin = {"deployment_name": "lab", "deployment_key": deployment.pk, "allocation_name": "lab"}
