@@ -297,7 +297,8 @@ def test_broker_refuses_a_worker_without_a_password(bed: Bed) -> None:
     address = bed.sites[0].address
     assert httpx.get(f"{bed.sites[0].url}/livez", timeout=60, trust_env=False).status_code == 200
     asked = (
-        f"import socket; s = socket.create_connection(('{address}', 6379), 50); "
+        f"import socket, ssl; s = socket.create_connection(('{address}', 6379), 50); "
+        "s = ssl._create_unverified_context().wrap_socket(s); "
         "s.sendall(b'PING\\r\\n'); print(s.recv(64))"
     )
     assert "NOAUTH" in bed.workers[0].within("python3", "-c", asked)
