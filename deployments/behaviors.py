@@ -418,6 +418,7 @@ def deployment_start(
             deadline_s=request.deadline_s,
             queue=request.queue,
             resume=request.resume,
+            force=request.force,
             viewer=call.invoker,
             actor=actor,
             name=name,
@@ -434,7 +435,7 @@ def deployment_start(
         ended += (row for row in deployment.allocations.filter(name__in=between) if row.startable)
     # Each wish is a step of the engine, so what another waits for comes first.
     for row in sorted(ended, key=lambda row: row.level):
-        request_allocation_start(row, actor=actor, name=name, resume=request.resume)
+        request_allocation_start(row, actor=actor, name=name, resume=request.resume, force=request.force)
     return messages.DeploymentStartResponse(
         id=deployment.pk, started=sorted(map(str, ended)), unreached=list_unresponsive_hosts(ended) or None
     )

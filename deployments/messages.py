@@ -406,6 +406,11 @@ class DeploymentStartRequest(Message):
         alias="Resume",
         description="Whether jobs continue with their results. By default they do, unless they have finished.",
     )
+    force: bool = Field(
+        False,
+        alias="Force",
+        description="Start although that deletes results which a machine could not store, and holds in a container.",
+    )
     agreed: bool = Field(False, alias="Agreed", description=AGREED_HELP)
 
 

@@ -20,6 +20,7 @@ from deployments.placement.consent.views import accept_posted_sites, ask_again_i
 from deployments.placement.price.views import invoke_with_answers
 from deployments.selectors import visible_to
 from node.actors import invocation
+from node.actors.rules.impact import DELETES_DATA
 from node.capability.rules.money import ABOVE_LIMIT
 from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
 
@@ -115,8 +116,12 @@ def deployment_start(request: HttpRequest, pk: str) -> HttpResponse:
             options["Resume"] = resume
         if name := request.POST.get("allocation"):
             options["AllocationNames"] = [name]
+        if request.POST.get("force"):
+            options["Force"] = True
         invoke_with_answers(request, START, {"ID": deployment.pk, **options})
     except Refusal as refusal:
+        if refusal.code == DELETES_DATA:
+            return render(request, "deployments/start.html", {"it": deployment, "loss": refusal.detail})
         if refusal.code == ABOVE_LIMIT:
             return render(request, "deployments/start.html", {"it": deployment, "question": refusal.detail})
         if refusal.code == CONSENT_NEEDED and deployment.owner_id == get_caller_identity(request).pk:

@@ -187,7 +187,6 @@ class Numbers(BidNumbers):
     hook_tries: int = 3
     hook_retry_s: float = 30.0  # the pause after the first try; each later one is four times as long
     files_lost_s: float = 120.0  # a start waits so long for a site or node that gives no parts
-    results_max_bytes: int = 32 * (1 << 30)  # of an allocation
     results_max_count: int = 1_000_000  # files and folders of an allocation
     results_copy_s: float = 600.0  # between two copies of the results of a job on another machine
     results_settle_s: float = 2.0  # a file that is open for writing is copied if it stays unchanged so long

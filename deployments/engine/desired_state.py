@@ -58,7 +58,7 @@ from deployments.statements.requests import (
     ServiceStopRequested,
     StartedBy,
 )
-from deployments.storage.results.arrival import require_arrived_results
+from deployments.storage.results.arrival import require_arrived_results, require_no_held_results
 from deployments.storage.volume.descriptions import describe_volumes
 from deployments.storage.volume.services import require_single_writer
 from deployments.submission import gate
@@ -122,7 +122,7 @@ def request_ordered_restart(allocations: Sequence[Allocation], *, actor: str, na
         rows = deployment.allocations.filter(pk__in=[allocation.pk for allocation in allocations])
         restarting = list(rows.exclude(desired=Desired.RETIRE).select_related("node"))
         _require_readmission(deployment, [row for row in restarting if row.status in ALLOCATION_TERMINAL])
-        _prepare_results(restarting)
+        _prepare_results(deployment, restarting)
         for row in restarting:
             _restart(deployment, row, actor, name)
 
@@ -144,7 +144,7 @@ def _restart(deployment: Deployment, row: Allocation, actor: str, name: str) -> 
 
 
 def request_allocation_start(
-    allocation: Allocation, *, actor: str, name: str, resume: bool | None = None
+    allocation: Allocation, *, actor: str, name: str, resume: bool | None = None, force: bool = False
 ) -> None:
     """Start an allocation that has ended or is being stopped; one that runs, or waits for its start, is left alone.
 
@@ -155,7 +155,13 @@ def request_allocation_start(
         return
     if current.deployment.status in states.TERMINAL and not current.deployment.site:
         start_ended_deployment(
-            current.deployment_id, [current.pk], actor=actor, name=name, now=timezone.now(), resume=resume
+            current.deployment_id,
+            [current.pk],
+            actor=actor,
+            name=name,
+            now=timezone.now(),
+            resume=resume,
+            force=force,
         )
         return
     with _lock_and_advance(allocation) as (deployment, row):
@@ -173,13 +179,17 @@ def request_allocation_start(
                 allocation=row,
                 actor=actor,
             )
-            _prepare_results(replicas, resume)
+            _prepare_results(deployment, replicas, resume, force=force)
             for replica in replicas:
                 instances.request_next_attempt(deployment, replica, StartedBy(name), timezone.now())
 
 
-def _prepare_results(starting: Sequence[Allocation], resume: bool | None = None) -> None:
-    """Discard the results with which a start does not continue. Refuse it while they are only on another site."""
+def _prepare_results(
+    deployment: Deployment, starting: Sequence[Allocation], resume: bool | None = None, *, force: bool = False
+) -> None:
+    """Discard the results with which a start does not continue. Refuse it if it would lose their only copy."""
+    if not force:
+        require_no_held_results(deployment, starting)
     require_arrived_results(starting, resume)
     discard_results_for_start(starting, resume)
 
@@ -242,6 +252,7 @@ def start_ended_deployment(
     changed: bool = False,
     queue: bool = False,
     resume: bool | None = None,
+    force: bool = False,
     viewer: Identity | None = None,
 ) -> list[str]:
     """Start an ended deployment again; return the names of the allocations that start.
@@ -253,6 +264,7 @@ def start_ended_deployment(
     changes them. A sleeping deployment waits in the queue for capacity, and with `queue` any other does.
 
     `resume` decides whether jobs continue with their results. By default they do, unless they have finished.
+    `force` gives up the results that only an ended container has.
     `viewer` is the person who gets a refusal, if nobody else does.
     """
     with transaction.atomic():
@@ -331,7 +343,7 @@ def start_ended_deployment(
         for volume in describe_volumes(owner, ensemble, deployment.name):
             if not volume.exists:
                 record_timeline_event(deployment, EventKind.NOTICE, volume.statement)
-        _prepare_results(starting, resume)
+        _prepare_results(deployment, starting, resume, force=force)
         for row in starting:
             if row.desired != Desired.RETIRE:
                 instances.request_next_attempt(deployment, row, StartedBy(name), now)

@@ -174,7 +174,7 @@ class ResultsAwaitSpace(Statement):
     def describe(self) -> str:
         return (
             f"the results of {self.service} wait on {self.machine}, because the disk of {self.receiver} is full; "
-            "they arrive when there is space"
+            f"they arrive when there is space, and {DMS} deployments cp fetches single files meanwhile"
         )
 
 

@@ -115,7 +115,7 @@ class DiskNearlyFull(Statement):
 
 @statement("results_nearly_too_large")
 class ResultsNearlyTooLarge(Statement):
-    """The results of a job have reached `percent` of what its machine stores."""
+    """The results of a job have reached `percent` of what a machine of release 0.7 stores."""
 
     machine: str
     size_bytes: int

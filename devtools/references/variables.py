@@ -295,10 +295,6 @@ GROUPS: dict[str, list[Variable]] = {
         ),
         V("DMS_FILES_OF_OWNER_MAX_BYTES", "The total size of one owner's uploads on a node."),
         V(
-            "DMS_RESULTS_MAX_BYTES",
-            "The size of the [results](../jobs/files-and-results.md#download-results) of one allocation.",
-        ),
-        V(
             "DMS_RESULTS_COPY_S",
             "The time between two [copies](../jobs/files-and-results.md#copies-of-a-running-jobs-results) of results.",
         ),

@@ -22,7 +22,7 @@ from tests.support import runner as run
 from tests.support.deployments import factories
 from tests.support.executors.each_executor import executor, node
 from tests.support.executors.waiting import has_ended, wait_until
-from tests.support.resumed_jobs import list_copied_files
+from tests.support.resumed_jobs import limit_results, list_copied_files
 from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.images.base import REFERENCE
 from workers.runner.request import get_allocation_executor
@@ -37,7 +37,7 @@ WHOLE = {"out": 0, "out/large": 8_000_000, "out/small": 6}
 
 @pytest.fixture
 def tight(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(NUMBERS.__dict__, "results_max_bytes", 10_000)
+    limit_results(monkeypatch)
 
 
 def started(node: Node, executor: str, owner: Identity | None = None) -> Allocation:

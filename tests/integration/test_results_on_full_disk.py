@@ -9,6 +9,7 @@ import pytest
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
 from deployments.engine.desired_state import start_ended_deployment
 from deployments.services.stop import request_deployment_stop
@@ -111,5 +112,7 @@ def test_stop_ends_the_wait_and_the_job_continues_with_the_last_whole_results(no
         stop_job(deployment, job)
     finish_attempt(deployment, job)
     assert "out/epoch1" in list_copied_files(job)[0]
-    assert read_output(start(deployment)) == "found epoch0"
+    with pytest.raises(Refusal, match="a start deletes the results"):
+        start(deployment)
+    assert read_output(start(deployment, force=True)) == "found epoch0"
     assert "with the results of attempt 1" in str(deployment.events.get(code="results_passed_over").statement)

@@ -12,7 +12,6 @@ from django.db import connection
 from django.utils import timezone
 from docker import APIClient
 
-from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
 from deployments.engine.desired_state import start_ended_deployment
@@ -26,7 +25,15 @@ from tests.support.deployments import factories
 from tests.support.executors.each_executor import executor, node
 from tests.support.executors.waiting import wait_until
 from tests.support.results import read_files
-from tests.support.resumed_jobs import TRAIN, build_job, read_output, run_attempt, start
+from tests.support.resumed_jobs import (
+    TRAIN,
+    build_job,
+    limit_results,
+    list_copied_files,
+    read_output,
+    run_attempt,
+    start,
+)
 from workers.executors.docker import archive, host_files
 from workers.remote.results import AllocationResults
 from workers.storage.files import inputs
@@ -126,15 +133,19 @@ def test_job_whose_results_were_deleted_fails_instead_of_starting_from_zero(fail
 
 
 def test_start_is_refused_while_only_the_container_has_all_results(node, monkeypatch):
-    monkeypatch.setitem(NUMBERS.__dict__, "results_max_bytes", 10_000)
+    limit_results(monkeypatch)
     owner = factories.make_owner()
     deployment = factories.submit_ensemble(
-        node, owner, build_job(owner, "head -c 99999 /dev/zero > out/large; exit 1")
+        node, owner, build_job(owner, "head -c 2000000 /dev/zero > out/large; exit 1")
     )
     run_attempt(deployment)
+    with pytest.raises(Refusal, match="a start deletes the results"):
+        start(deployment, resume=False)
     with pytest.raises(Refusal, match="are incomplete: 1 file of /work/out is missing"):
-        start(deployment, resume=True)
-    assert Allocation.objects.get().held_bytes
+        start(deployment, resume=True, force=True)
+    held = Allocation.objects.get()
+    assert apply(deployment, build_job(owner), resume=False).pk != held.pk
+    assert list_copied_files(held)[0]["out/large"] == 2_000_000
 
 
 @pytest.mark.parametrize("kept_min_entries", [inputs.KEPT_MIN_ENTRIES, 0], ids=["copied", "kept"])
@@ -236,9 +247,9 @@ def test_results_are_restored_by_their_place_under_the_new_code(node, before, af
 
 
 def test_large_download_beside_whole_results_does_not_stop_a_job_from_continuing(node, monkeypatch):
-    monkeypatch.setitem(NUMBERS.__dict__, "results_max_bytes", 10_000)
+    limit_results(monkeypatch)
     owner = factories.make_owner()
-    job = build_job(owner, f"head -c 99999 /dev/zero > data; {TRAIN}", keep_changes="/work")
+    job = build_job(owner, f"head -c 2000000 /dev/zero > data; {TRAIN}", keep_changes="/work")
     deployment = factories.submit_ensemble(node, owner, job)
     assert "1 file of /work is missing" in run_attempt(deployment).results_versions.get().record.left_out[0]
     assert read_output(start(deployment, resume=True)) == "found epoch0"

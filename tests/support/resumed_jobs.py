@@ -19,6 +19,7 @@ from workers.images.base import REFERENCE
 from workers.storage.browse.tree import CHUNK_BYTES
 from workers.storage.files.bundle_builder import BundleBuilder
 from workers.storage.files.store import BundleStore
+from workers.storage.results.limits import ResultsLimit
 from workers.streams.log.storage import get_attempt_folder
 from workers.streams.terminals import AllocationTerminals
 
@@ -58,9 +59,16 @@ def read_output(job):
     return (get_attempt_folder(job, job.attempt) / "stdout.log").read_text().strip()
 
 
-def start(deployment, resume=None):
-    start_ended_deployment(deployment.pk, actor="", name="owner", now=timezone.now(), resume=resume)
+def start(deployment, resume=None, **options):
+    start_ended_deployment(
+        deployment.pk, actor="", name="owner", now=timezone.now(), resume=resume, **options
+    )
     return run_attempt(deployment)
+
+
+def limit_results(monkeypatch):
+    """Let the node store small files only."""
+    monkeypatch.setattr(ResultsLimit, "stored_max_bytes", 10_000)
 
 
 def list_copied_files(row: Allocation) -> tuple[dict[str, int], int]:

@@ -32,7 +32,7 @@ from deployments.spec.formats.entries import InvalidBundleError
 from deployments.spec.formats.results import AttemptResults, Omission
 from deployments.statements.results import ResultsAwaitSpace, ResultsAwaitUpgrade
 from deployments.storage.files.messages import ResultsResponse
-from deployments.storage.results.copies import NO_SPACE, TOO_LARGE, require_copy_space
+from deployments.storage.results.copies import NO_SPACE, require_copy_space
 from deployments.storage.results.reader import ResultsReader
 from deployments.storage.results.release import require_results_destination
 from deployments.storage.results.versions import list_job_versions, record_results
@@ -174,12 +174,7 @@ def _fetch_version(
     except InvalidBundleError as error:
         omissions = [Omission(f"they came damaged: {error.detail}")]
     except Refusal as refusal:
-        if refusal.code == TOO_LARGE:
-            omissions = [
-                Omission(refusal.detail),
-                *map(Omission.for_retained_path, filter(None, left.places)),
-            ]
-        elif refusal.code in ("files_missing", "not_found") and refusal.status in (404, 409):
+        if refusal.code in ("files_missing", "not_found") and refusal.status in (404, 409):
             omissions = [GONE]
         else:
             raise

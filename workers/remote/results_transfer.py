@@ -11,7 +11,6 @@ from deployments.rules.paths import build_allocation_path
 from deployments.spec.formats.bundle import Bundle, compute_chunk_digest
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, FOLDER, LINK, InvalidBundleError
 from deployments.spec.formats.results import ORIGINALS_FILE, PATHS_FILE
-from deployments.storage.results.copies import require_results_size
 from deployments.storage.results.release import require_results_destination
 from workers.storage.files.fetcher import BundleFetcher
 from workers.storage.files.sources import fetch_chunks_from_site
@@ -63,7 +62,6 @@ class ResultsTransfer:
         """Raise Refusal unless this site takes the bundle, and has space for its next `missing_bytes`."""
         if bundle.type != FOLDER or len(bundle.list) > LIST_CHUNKS_MAX:
             raise InvalidBundleError(f"the results of {self.name} are no folder, or list too many files")
-        require_results_size(bundle.size - BUNDLE_CHUNK_BYTES)  # the files that describe them do not count
         if missing_bytes:
             self._require_space(missing_bytes)
         self._approved_bytes += missing_bytes
@@ -114,5 +112,4 @@ class ResultsTransfer:
         paths = self._store.read_paths(self._digest)
         if paths is None or len(paths) != positions:
             raise invalid
-        require_results_size(size)
         return paths, size

@@ -1,4 +1,4 @@
-"""Watches the jobs that use free disk, and the size of all results. Warns near a limit, and ends jobs beyond one."""
+"""Watches the jobs that use free disk. Warns near a limit, and ends jobs beyond one."""
 
 import logging
 import re
@@ -38,7 +38,7 @@ from workers.storage.cache.services import get_overfull_marker
 from workers.storage.results.changes import load_uploaded_entries
 from workers.storage.results.snapshot_folders import reclaim_snapshot_space
 from workers.storage.volume.disk_pools import measure_disk_pools, measure_real_disk
-from workers.storage.volume.limits import is_near_limit, warn_near_disk_limit, warn_near_results_limit
+from workers.storage.volume.limits import is_near_limit, warn_near_disk_limit
 
 logger = logging.getLogger(__name__)
 MEASUREMENT_KEPT_S: Final = 86_400
@@ -132,27 +132,23 @@ def _interrupt_for_clearing(caches: Sequence[Volume], running: Collection[Alloca
 
 
 def _measure_use(allocation: Allocation, used_bytes: int) -> DiskUse:
-    """Return the disk of an allocation. Its results are only measured if they may be near a limit."""
+    """Return the disk of an allocation. Its results are only measured if it may need more than its reservation."""
     spec, reserved_bytes = allocation.parsed_spec, allocation.resources.disk_bytes
     uses_free_disk = spec.resources.uses_free_disk
-    needs_copies = uses_free_disk and is_near_limit(used_bytes, reserved_bytes)
-    results_bytes = 0
-    if spec.results and (needs_copies or is_near_limit(used_bytes, NUMBERS.results_max_bytes)):
-        results_bytes = _estimate_results(allocation, used_bytes)
-    if not needs_copies:
+    if not (uses_free_disk and is_near_limit(used_bytes, reserved_bytes)):
         return DiskUse(allocation.pk, reserved_bytes, used_bytes, uses_free_disk)
     return DiskUse(
         allocation.pk,
         reserved_bytes,
         used_bytes,
         uses_free_disk,
-        results_bytes=min(results_bytes, NUMBERS.results_max_bytes),
+        results_bytes=_estimate_results(allocation, used_bytes) if spec.results else 0,
         stored_bytes=measure_newest_version(allocation),
     )
 
 
 def _estimate_results(allocation: Allocation, used_bytes: int) -> int:
-    """Return the size of the results, and warn if it is near the maximum.
+    """Return the size of the results.
 
     A measurement may time out on a busy machine, which must not end the job. Then only what it has written since the
     last measurement counts as further results.
@@ -162,7 +158,6 @@ def _estimate_results(allocation: Allocation, used_bytes: int) -> int:
         other_bytes: int = cache.get(key, 0)
         return max(0, used_bytes - other_bytes)
     cache.set(key, used_bytes - results_bytes, MEASUREMENT_KEPT_S)
-    warn_near_results_limit(allocation, results_bytes)
     return results_bytes
 
 

@@ -7,14 +7,16 @@ from functools import partial
 from django.conf import settings
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from deployments.access.exec.services import close_exec_session, list_lost_exec_sessions, prune_exec_sessions
 from deployments.access.worker_interfaces import ExecCommand, OpenFailedError, Terminal
 from deployments.models import Allocation
 from deployments.remote.services.routing import load_allocation_site
 from deployments.rules import states
 from deployments.rules.browsing import COPYING, READING, SEED, SYNCING
+from deployments.spec.ensemble.model import AllocationType
 from deployments.spec.formats.bundle import MANAGED_VOLUMES
-from deployments.storage.results.versions import load_recorded_results
+from deployments.storage.results.versions import find_space_notice, load_recorded_results
 from node.models import Volume
 from node.selectors import local_node
 from node.volume.services import rename_pending_volume_folders
@@ -27,7 +29,7 @@ from workers.storage.browse.source import open_folder_files, open_stored_results
 from workers.storage.reservation.server import start_upload
 from workers.storage.reservation.targets import UploadTarget
 from workers.storage.results.browsing import find_offline_results
-from workers.storage.results.finding import find_final_results
+from workers.storage.results.finding import find_final_results, has_results_elsewhere
 from workers.storage.results.held_executions import open_execution_packer
 from workers.storage.secret.paths import list_secret_paths, list_volume_secret_paths
 from workers.storage.transfer.launcher import start_volume_endpoint
@@ -69,6 +71,8 @@ class AllocationTerminals:
             if command.files in ("unpack", "sftp"):
                 target = UploadTarget(allocation.node, allocation_id=allocation.pk)
                 return start_upload(target, command, partial(executor.open_terminal, execution_id))
+            if allocation.type == AllocationType.TASK:
+                command = _ask_for_finished_files(command)
             return executor.open_terminal(execution_id, command)
         except ExecutorError as error:
             code = str(error.cause) if error.cause in NO_ANSWER else "exec_failed"
@@ -139,6 +143,16 @@ class AllocationTerminals:
             logger.warning("ending a terminal in %s: %s", allocation_id, error.detail)
 
 
+def _ask_for_finished_files(command: ExecCommand) -> ExecCommand:
+    """Keep half a checkpoint out of a job's downloads. A service's files, such as a database, are open all the time."""
+    settle_ms = f"{NUMBERS.results_settle_s * 1000:.0f}"
+    if command.files == "pack" and command.argv:
+        return replace(command, argv=(command.argv[0], settle_ms))
+    if command.files == "read" and tuple(command.argv[1:]) == ("0", "0"):
+        return replace(command, argv=(*command.argv, settle_ms))
+    return command
+
+
 def _adds_files(command: ExecCommand) -> bool:
     return command.files in ("unpack", "upload") or (command.files == "receive" and command.argv != (SEED,))
 
@@ -157,6 +171,8 @@ def _open_remote_allocation(allocation: Allocation, command: ExecCommand) -> Ter
 def _open_ended_allocation(allocation: Allocation, command: ExecCommand) -> Terminal:
     """Read the results of an ended allocation. A copy of a path that was not stored whole comes from where it ran."""
     path = command.argv[0] if command.argv else "/"
+    if command.files in READING and has_results_elsewhere(allocation) and find_space_notice(allocation):
+        return open_remote_terminal(allocation, command)  # this site may have space for a part of them
     if command.files != "pack" or not (
         held_path := load_recorded_results(allocation).resolve_retained_path(path)
     ):

@@ -1,7 +1,8 @@
 """Files as HTTP responses. Nothing in them can run as a part of the site: they are for saving, or plain pictures."""
 
 import threading
-from collections.abc import Iterator
+import time
+from collections.abc import Iterator, Sequence
 from contextlib import closing, suppress
 
 from django.http import HttpResponseBase
@@ -12,10 +13,19 @@ from deployments.access.browse.services import FileBrowser
 from deployments.access.sharing.checks import CheckedStream
 from deployments.lifecycle.allocation.logs import ThreadedChunkStream, format_safe_file_stem
 from deployments.rules.browsing import PICTURE_MAX_BYTES, detect_image_type, validate_file_path
-from deployments.spec.formats.archives import sanitize_archive
+from deployments.spec.ensemble.model import AllocationType
+from deployments.spec.formats.archives import (
+    END,
+    ArchiveFilter,
+    build_entry_header,
+    filter_archive,
+    round_up_to_blocks,
+)
+from deployments.spec.formats.entries import FILE, BundleEntry
 
 SANDBOX_CSP = "default-src 'none'; sandbox"
 NOT_A_FILE = "not_a_file"
+MISSING_FILE = b"INCOMPLETE.txt"
 
 
 def build_download_response(browser: FileBrowser, path: str) -> HttpResponseBase:
@@ -32,16 +42,29 @@ def build_download_response(browser: FileBrowser, path: str) -> HttpResponseBase
     except Refusal as refusal:
         if refusal.code != NOT_A_FILE:
             raise
-    file_info, chunks = browser.start_operation("pack", path)
+    missing: list[str] = []
+    file_info, chunks = browser.start_operation("pack", path, leave_out=missing.append)
     name = file_info["name"]
     if name == ".":
         name = format_safe_file_stem(browser.allocation) if browser.allocation else str(browser.volume)
 
     def iter_sanitized() -> Iterator[bytes]:
         with closing(chunks):
-            yield from sanitize_archive(chunks)
+            yield from filter_archive(chunks, ArchiveFilter())
+        is_job = browser.allocation is not None and browser.allocation.type == AllocationType.TASK
+        yield build_archive_end(missing if is_job else ())
 
     return build_stream_response(browser, iter_sanitized(), "application/x-tar", f"{name}.tar")
+
+
+def build_archive_end(missing: Sequence[str]) -> bytes:
+    """Return the end of an archive, with a file that names what it lacks. A download has no other way to say so."""
+    if not missing:
+        return END
+    text = "\n".join(["These files are missing or damaged in this archive:", *missing, ""]).encode()
+    entry = BundleEntry(MISSING_FILE, FILE, 0o644, len(text))
+    header = build_entry_header(entry, MISSING_FILE, (0, 0), str(int(time.time())))
+    return header + text.ljust(round_up_to_blocks(len(text)), b"\0") + END
 
 
 def build_picture_response(browser: FileBrowser, path: str) -> HttpResponseBase:

@@ -5,7 +5,7 @@ Both are exec sessions, so they have the same limits and entries in the audit lo
 
 import json
 import time
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from dataclasses import dataclass
 from typing import Any
 
@@ -29,7 +29,7 @@ from deployments.storage.volume.selectors import find_volume_refusal
 from node.models import Volume
 
 Chunks = Generator[bytes]
-STATUS = {"withheld": 403, "not_found": 404, "exists": 409, "closed": 409}
+STATUS = {"withheld": 403, "not_found": 404, "exists": 409, "closed": 409, "changed": 409}
 FACTS_MAX_BYTES = 4 << 20
 SEEN_S = 5.0
 
@@ -60,9 +60,17 @@ class FileBrowser:
         return facts
 
     def start_operation(
-        self, operation: str, path: str, *numbers: int, data: bytes = b""
+        self,
+        operation: str,
+        path: str,
+        *numbers: int,
+        data: bytes = b"",
+        leave_out: Callable[[str], None] = lambda text: None,
     ) -> tuple[dict[str, Any], Chunks]:
-        """Begin work; return the facts and the content, which must be read or closed. Raise Refusal if it fails."""
+        """Begin work; return the facts and the content, which must be read or closed. Raise Refusal if it fails.
+
+        After the content, `leave_out` hears of each thing that it lacks.
+        """
         argv = (validate_file_path(path), *map(str, numbers))
         session, ticket = create_exec_session(
             allocation=self.allocation,
@@ -82,7 +90,7 @@ class FileBrowser:
             if self.allocation and results and results.awaited(self.allocation):
                 refusal.members["retry_after_s"] = 1
             raise
-        chunks = _stream_output(terminal, session)
+        chunks = _stream_output(terminal, session, leave_out)
         terminal.write(data)
         terminal.close_input()
         line = b""
@@ -110,7 +118,7 @@ class FileBrowser:
         return WORKER_INTERFACES.terminals.open(self.allocation.pk, command)
 
 
-def _stream_output(terminal: Terminal, session: ExecSession) -> Chunks:
+def _stream_output(terminal: Terminal, session: ExecSession, leave_out: Callable[[str], None]) -> Chunks:
     """Yield the output, and record the end of the session, also if nobody reads on."""
     code, count, seen, stderr = None, 0, time.monotonic(), b""
     try:
@@ -125,6 +133,8 @@ def _stream_output(terminal: Terminal, session: ExecSession) -> Chunks:
                 seen = time.monotonic()
                 record_exec_progress(session, bytes_in=0, bytes_out=count, handle="")
         code = terminal.wait()
+        for line in stderr.decode(errors="replace").splitlines():
+            leave_out(line)
     finally:
         terminal.close()
         close_exec_session(

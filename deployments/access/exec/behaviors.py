@@ -1,10 +1,7 @@
 """Behaviors that need the right to a terminal: run a command, connect from an allocation, show a generated secret."""
 
-from dataclasses import replace
-
 from pydantic import Field
 
-from capabilities.config.numbers import NUMBERS
 from capabilities.models import AuditEntry
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
@@ -76,9 +73,6 @@ def allocation_exec(call: Call, request: ExecRequest) -> ExecResponse:
         replaced=_only_reads_files(command),
     )
     _require_login(call)
-    if command.files == "pack" and command.argv and allocation.type == "task":
-        # Half a checkpoint is worse than none. A service's files, such as a database, are open all the time.
-        command = replace(command, argv=(command.argv[0], f"{NUMBERS.results_settle_s * 1000:.0f}"))
     if command.files in READING and find_offline_results(allocation):
         return _create_ticket(call, allocation, command, "/ws/exec/")
     if not command.attach and command.files in ("", *FOR_SSH) and is_open_to_shell(allocation):

@@ -89,7 +89,7 @@ class JobResults:
     def _list_running_job(self, patterns: tuple[str, ...]) -> ResultsListing:
         inspect = partial(self._search_path, patterns) if patterns else self.inspect_path
         changes_folder = self.allocation.parsed_spec.keep_changes
-        places, is_result = self.places, self._build_result_check()
+        places, is_result = self.places, self.build_result_check()
         try:
             return list_result_files(places, inspect, is_result, changes_folder)
         except Refusal:
@@ -123,7 +123,7 @@ class JobResults:
     def _given(self) -> GivenFiles:
         return GivenFiles(self.allocation)
 
-    def _build_result_check(self) -> Callable[[str, PathInfo], bool]:
+    def build_result_check(self) -> Callable[[str, PathInfo], bool]:
         """Return what says whether an entry of the running job is a result, and no upload or bytecode."""
         folder, foreign = self.allocation.parsed_spec.keep_changes, self._list_foreign_paths()
 

@@ -188,9 +188,13 @@ class ArchiveFilter:
     """
 
     def __init__(
-        self, rename: Rename = lambda name: name, *, leave_out: Callable[[str], None] = lambda text: None
+        self,
+        rename: Rename = lambda name: name,
+        *,
+        leave_out: Callable[[str], None] = lambda text: None,
+        is_wanted: Callable[[TarEntry], bool] = lambda item: True,
     ) -> None:
-        self._rename, self._leave_out = rename, leave_out
+        self._rename, self._leave_out, self._is_wanted = rename, leave_out, is_wanted
         # The files and links that went on, by their old names.
         self._passed: set[int] = set()
         self._links: set[bytes] = set()
@@ -198,7 +202,7 @@ class ArchiveFilter:
     def filter_entries(self, archive: io.BufferedReader) -> Iterator[bytes]:
         """Yield the entries with their new names, but not the end of the archive. Raise InvalidArchiveError."""
         for item, content in iter_archive_entries(archive):
-            new = self._rename(item.name)
+            new = self._rename(item.name) if self._is_wanted(item) else b""
             if not (header := new and self._rewrite_header(item, new)):
                 continue
             self._passed.add(hash(item.name))
@@ -249,11 +253,16 @@ def sanitize_archive(chunks: Iterable[bytes]) -> Iterator[bytes]:
 
     Raise InvalidArchiveError.
     """
+    yield from filter_archive(chunks, ArchiveFilter())
+    yield END
+
+
+def filter_archive(chunks: Iterable[bytes], entries: ArchiveFilter) -> Iterator[bytes]:
+    """Yield the entries that pass, without the end. The archive is read to its end, or its sender counts as failed."""
     with open_chunk_stream(chunks) as archive:
-        yield from coalesce_chunks(ArchiveFilter().filter_entries(archive))
+        yield from coalesce_chunks(entries.filter_entries(archive))
         while archive.read(BUFFER_BYTES):
             continue
-    yield END
 
 
 def select_archive_entries(

@@ -1,17 +1,52 @@
-"""Holds back a start that would leave results behind on another site, which serves only those of the last attempt."""
+"""Holds back a start that would lose results: a machine serves, and holds in a container, only the last attempt's."""
 
+import shlex
 from collections.abc import Iterable
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.access.open.rules import WAKING
 from deployments.lifecycle.allocation.rules.results import starts_empty
-from deployments.models import Allocation
+from deployments.lifecycle.version.selectors import load_version_allocations
+from deployments.models import Allocation, Deployment
 from deployments.rules.states import Desired
 from deployments.spec.ensemble.fields.allocations import AllocationType
-from deployments.storage.results.retention import list_instances_with_results_elsewhere
-from deployments.storage.results.versions import describe_awaited_results, describe_results_obstacle
+from deployments.storage.results.retention import (
+    list_instances_with_held_results,
+    list_instances_with_results_elsewhere,
+)
+from deployments.storage.results.versions import (
+    describe_awaited_results,
+    describe_results_obstacle,
+    load_recorded_results,
+)
+from node.actors.rules.impact import DELETES_DATA
 from node.models import Peer
+
+
+def require_no_held_results(deployment: Deployment, instances: Iterable[Allocation]) -> None:
+    """Raise Refusal if a start would replace a container that has the only copy of results."""
+    keys = [
+        instance.pk
+        for instance in instances
+        if instance.type == AllocationType.TASK and instance.desired != Desired.RETIRE
+    ]
+    if deployment.site or not keys:
+        return  # the job's own site asks
+    for job in list_instances_with_held_results().filter(pk__in=keys).select_related("node"):
+        wanted = load_version_allocations(deployment.version_id).get(job.name)
+        # A changed job gets a new instance, and the container of the old one stays.
+        is_changed = wanted is None or wanted.hash != load_version_allocations(job.version_id)[job.name].hash
+        if is_changed or job.workload.keep_container:
+            continue
+        key, paths = deployment.pk[:8], load_recorded_results(job).retained_paths or ["/work"]
+        raise Refusal(
+            DELETES_DATA,
+            f"a start deletes the results of {job.name} that {job.node.name} could not store; "
+            f"{DMS} deployments cp {shlex.quote(f'{key}/{job.name}:{paths[0]}')} . saves them",
+            status=409,
+            hint=f"afterwards, {DMS} start {key} asks before it deletes them",
+        )
 
 
 def require_arrived_results(instances: Iterable[Allocation], resume: bool | None = None) -> None:

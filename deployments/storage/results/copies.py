@@ -32,7 +32,6 @@ from deployments.services.timeline import record_timeline_event
 from deployments.statements.results import ResultsCopyFailed
 from deployments.storage.results.versions import list_job_versions
 from deployments.storage.volume.disk_limits import DiskLimit
-from node.machine.rules.quantities import format_byte_size
 from node.selectors import local_node
 
 COPIES_KEPT: Final = 2
@@ -85,13 +84,6 @@ class AttemptWatcher:
         if time.monotonic() >= self._check_at:
             require_running_attempt(self._allocation.pk, self._allocation.attempt)
             self._check_at = time.monotonic() + RECHECK_S
-
-
-def require_results_size(size_bytes: int) -> None:
-    """Raise Refusal if results are larger than this site allows."""
-    if size_bytes > NUMBERS.results_max_bytes:
-        detail = f"they are larger than {format_byte_size(NUMBERS.results_max_bytes)} (DMS_RESULTS_MAX_BYTES)"
-        raise Refusal(TOO_LARGE, detail, status=413)
 
 
 def require_copy_space(size_bytes: int, limits: Iterable[DiskLimit], *, written_bytes: int = 0) -> None:

@@ -11,7 +11,7 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.selectors import get_site_context
-from deployments.lifecycle.allocation.services.kept_containers import list_result_holders
+from deployments.lifecycle.allocation.services.kept_containers import HOLDS_RESULTS, list_result_holders
 from deployments.models import EXPECTED_TO_RUN, Allocation, Deployment, ResultsVersion
 from deployments.models.allocation import END_KNOWN_AT
 from deployments.rules import states
@@ -70,6 +70,12 @@ def _list_versions_held_elsewhere() -> QuerySet[ResultsVersion]:
         attempt=F("allocation__attempt"),
         allocation__deployment__delete_wanted=False,
     ).exclude(allocation__node__site="")
+
+
+def list_instances_with_held_results() -> QuerySet[Allocation]:
+    """Return the ended instances, also on other sites, whose last container has the only copy of some results."""
+    held_elsewhere = Q(pk__in=_list_versions_held_elsewhere().order_by().values("allocation"))
+    return Allocation.objects.filter(HOLDS_RESULTS | held_elsewhere, status__in=states.ALLOCATION_TERMINAL)
 
 
 def build_only_copy_filter(instance_field: str = "deployment") -> Q:

@@ -82,7 +82,11 @@ def describe_results_obstacle(allocation: Allocation) -> str:
     notices = allocation.events.filter(kind=EventKind.NOTICE, code=ResultsAwaitUpgrade.code)
     if peer is not None and is_older_release(peer.version, RELEASE) and (notice := notices.last()):
         return str(notice.statement)
+    return find_space_notice(allocation)
+
+
+def find_space_notice(allocation: Allocation) -> str:
+    """Return the sentence that this site has had no space for the results of an ended allocation; empty if none."""
     notices = allocation.events.filter(kind=EventKind.NOTICE, code=ResultsAwaitSpace.code)
-    if notice := notices.filter(at__gte=allocation.end_known_at or allocation.created_at).last():
-        return str(notice.statement)
-    return ""
+    notice = notices.filter(at__gte=allocation.end_known_at or allocation.created_at).last()
+    return str(notice.statement) if notice else ""

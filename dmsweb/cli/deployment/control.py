@@ -15,7 +15,7 @@ from dmsweb.cli.accounts.price import accept_price_option, call_with_price_confi
 from dmsweb.cli.change.versions import cancel_update
 from dmsweb.cli.common.behavior_commands import call_and_print
 from dmsweb.cli.common.completion import complete_deployment_names, deployments_argument
-from dmsweb.cli.common.impact import can_prompt
+from dmsweb.cli.common.impact import can_prompt, confirm_data_loss
 from dmsweb.cli.common.options import Seconds, make_wait_timeout_option
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, EXIT_UNKNOWN, Output
 from dmsweb.cli.common.session import Session, cli_command
@@ -33,6 +33,7 @@ from dmsweb.client.instances import UNENDED
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden, warn_on_refusal
 from dmsweb.client.rerun.changed_files import iter_changed_files
 from dmsweb.client.waiting import watch_site
+from node.actors.rules.impact import DELETES_DATA
 from node.machine.rules.quantities import format_byte_size
 from node.pages.rules.states import ACTIONS, get_state_label
 from workers.storage.browse.tree import format_file_name
@@ -480,7 +481,15 @@ def start(
     }
     if resume is not None:
         payload["Resume"] = resume
-    response = call_with_price_confirmation(session, "/dms/node/deployment/start", payload, yes=yes)
+    try:
+        response = call_with_price_confirmation(session, "/dms/node/deployment/start", payload, yes=yes)
+    except Refusal as refusal:
+        if refusal.code != DELETES_DATA:
+            raise
+        confirm_data_loss(replace(session, yes=yes), refusal.detail)
+        response = call_with_price_confirmation(
+            session, "/dms/node/deployment/start", payload | {"Force": True}, yes=yes
+        )
     name, started = (
         fetch_display_name(session, deployment),
         ", ".join(key.split(".", 1)[-1] for key in response["Started"]),

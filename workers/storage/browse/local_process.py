@@ -22,7 +22,7 @@ CLEANUP_S = 2
 MODULES = tuple(
     f"browse.{name}"
     for name in (
-        *("tree", "space", "writers", "packer", "unpacker", "scanner", "finder"),
+        *("tree", "space", "writers", "walker", "packer", "unpacker", "scanner", "finder"),
         *("editor", "account", "sftp", "agent", "program"),
     )
 )

@@ -3,13 +3,12 @@
 import os
 import tarfile
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import closing
 from decimal import Decimal
 from typing import Final
 
 from workers.storage.browse.tree import (
     CHUNK_BYTES,
-    FOLDER,
     MODE_BITS,
     NS,
     WITHHELD,
@@ -20,10 +19,13 @@ from workers.storage.browse.tree import (
     build_file_facts,
     format_file_name,
 )
+from workers.storage.browse.walker import WalkedEntry, Walker
 from workers.storage.browse.writers import WriteDetector
 
 TYPES: Final = {"folder": tarfile.DIRTYPE, "file": tarfile.REGTYPE, "link": tarfile.SYMTYPE}
 NO_CONTENT: Final = "is no file, folder or link"
+BEING_WRITTEN: Final = "is still being written; try again later"
+CHANGED: Final = "changed while it was read; try again"
 # An entry with this pax header takes back the file of the same name before it.
 RETRACTION: Final = "DMS.retraction"
 
@@ -42,12 +44,7 @@ def pack_tree_path(
     """
     place, name = tree.require_entry(path), get_archive_name(path)
     tree.require_readable(place, path)
-    packer = Packer(
-        tree,
-        leave_out,
-        report_special_files=report_special_files,
-        writes=WriteDetector(settle_s) if settle_s else None,
-    )
+    packer = Packer(tree, leave_out, report_special_files=report_special_files, settle_s=settle_s)
     return build_file_facts(place) | {"name": name}, packer.pack(place, name)
 
 
@@ -73,8 +70,33 @@ def read_file_chunks(handle: int, size: int, path: str) -> Iterator[bytes]:
         yield chunk
 
 
+def read_finished_file(handle: int, path: str, settle_s: float) -> tuple[int, Iterator[bytes]]:
+    """Return the size and the content of an open file of a running job. Raise FileOperationError.
+
+    If the file changes meanwhile, the content lacks its end, so that nobody takes it for whole.
+    """
+    writes, name = WriteDetector(settle_s), get_archive_name(path)
+    if not writes.wait_until_finished(handle, name):
+        raise FileOperationError("changed", f"{format_file_name(path)} {BEING_WRITTEN}")
+    status = os.fstat(handle)
+
+    def iter_content() -> Iterator[bytes]:
+        last = b""
+        for chunk in read_file_chunks(handle, status.st_size, path):
+            yield last
+            last = chunk
+        if not writes.is_intact(handle, status, name):
+            raise FileOperationError("changed", f"{format_file_name(path)} {CHANGED}")
+        yield last
+
+    return status.st_size, iter_content()
+
+
 class Packer:
-    """Makes a tar archive of a file or folder. `leave_out` is called with each thing that cannot be in it."""
+    """Makes a tar archive of a file or folder. `leave_out` is called with each thing that cannot be in it.
+
+    `is_skipped` gets the names in the archive.
+    """
 
     def __init__(
         self,
@@ -82,92 +104,86 @@ class Packer:
         leave_out: Callable[[str], None],
         *,
         report_special_files: bool,
-        writes: WriteDetector | None = None,
+        settle_s: float = 0,
         is_skipped: Callable[[str], bool] = lambda name: False,
     ) -> None:
-        self._is_skipped = is_skipped  # by the name in the archive
-        self._writes = writes
+        self._writes = WriteDetector(settle_s) if settle_s else None
         self._tree = tree
+        self._walker = Walker(tree, settle_s=settle_s or None, is_skipped=is_skipped)
         self._leave_out = leave_out
         self._report_special_files = report_special_files  # sockets, pipes and devices
         self._seen: dict[tuple[int, int], str] = {}
 
     def pack(self, place: FolderEntry, name: str) -> Iterator[bytes]:
         """Yield the archive, in which the place has this name."""
-        waiting: list[Iterator[tuple[FolderEntry, str]]] = [iter([(place, name)])]
-        path = name
-        while waiting:
-            try:
-                next_entry = next(waiting[-1], None)
-                if next_entry is None:
-                    waiting.pop()
-                    continue
-                entry, path = next_entry
-                if self._is_skipped(path):
-                    continue
-                yield from self._pack_entry(entry, path)
-                if entry.kind == "folder" and entry.status and entry.status.st_dev not in self._tree.closed:
-                    waiting.append(
-                        self._list_children(os.open(entry.name, FOLDER, dir_fd=entry.folder), path)
-                    )
-            except FileNotFoundError:
-                continue  # it has just been deleted
-            except OSError as error:
-                self._leave_out(f"{format_file_name(path)}: {error.strerror}")
+        with closing(self._walker.walk(place, name)) as entries:
+            for entry in entries:
+                if entry.error:
+                    self._report_error(entry.path, entry.error)
+                else:
+                    yield from self._pack_entry(entry)
         yield bytes(tarfile.RECORDSIZE)
 
-    def _list_children(self, handle: int, path: str) -> Iterator[tuple[FolderEntry, str]]:
-        try:
-            for name in sorted(os.listdir(handle)):  # noqa: PTH208
-                with suppress(FileNotFoundError):
-                    status = os.stat(name, dir_fd=handle, follow_symlinks=False)  # noqa: PTH116
-                    yield FolderEntry(handle, name, status), f"{path}/{name}"
-        finally:
-            os.close(handle)
+    def _report_error(self, path: str, error: OSError | FileOperationError) -> None:
+        if isinstance(error, FileOperationError):
+            if not self._writes:
+                raise error
+            self._leave_out(f"{format_file_name(path)} {CHANGED}")
+        elif not isinstance(error, FileNotFoundError):
+            self._leave_out(f"{format_file_name(path)}: {error.strerror}")
+        elif self._writes:  # it may be a part of a checkpoint
+            self._leave_out(f"{format_file_name(path)} was deleted during the copy; try again")
 
-    def _pack_entry(self, place: FolderEntry, path: str) -> Iterator[bytes]:
-        handle, status = -1, place.status
+    def _pack_entry(self, entry: WalkedEntry) -> Iterator[bytes]:
+        place, path, status = entry.place, entry.path, entry.place.status
         assert status is not None
-        info = tarfile.TarInfo(path)
         if place.kind == "other":
             if self._report_special_files:
                 self._leave_out(f"{format_file_name(path)} {NO_CONTENT}")
-            return
-        if self._tree.is_withheld(place):
+        elif self._tree.is_withheld(place):
             self._leave_out(f"{format_file_name(path)} {WITHHELD}")
+        elif place.kind != "file":
+            yield _build_header(path, TYPES[place.kind], status, entry.link_target)
+        elif self._writes and not self._writes.wait_until_finished(entry.handle, place.name):
+            self._leave_out(f"{format_file_name(path)} {BEING_WRITTEN}")
+        else:
+            yield from self._pack_file(entry)
+
+    def _pack_file(self, entry: WalkedEntry) -> Iterator[bytes]:
+        path, status = entry.path, os.fstat(entry.handle)
+        if first := self._seen.get(inode := (status.st_dev, status.st_ino)):
+            yield _build_header(path, tarfile.LNKTYPE, status, first)
             return
-        info.type = TYPES[place.kind]
-        if place.kind == "link":
-            info.linkname = os.readlink(place.name, dir_fd=place.folder)  # noqa: PTH115
-        elif place.kind == "file":
-            first = (
-                self._seen.setdefault((status.st_dev, status.st_ino), path) if status.st_nlink > 1 else path
-            )
-            if first != path:
-                info.type, info.linkname = tarfile.LNKTYPE, first
-            else:
-                handle = place.open()
-                if self._writes and not self._writes.wait_until_finished(handle, place.name):
-                    os.close(handle)
-                    self._seen.pop((status.st_dev, status.st_ino), None)
-                    self._leave_out(f"{format_file_name(path)} is still being written; try again later")
-                    return
-                status = os.fstat(handle)
-                info.size = status.st_size
-        info.mode, info.mtime = status.st_mode & MODE_BITS, status.st_mtime_ns // NS
-        if status.st_mtime_ns % NS:  # make tells files of the same second apart
-            info.pax_headers = {"mtime": f"{Decimal(status.st_mtime_ns) / NS:f}"}
-        info.uid, info.gid = status.st_uid, status.st_gid
+        yield _build_header(path, tarfile.REGTYPE, status)
+        left_bytes = status.st_size
         try:
-            yield info.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape")
-            if handle >= 0:
-                yield from read_file_chunks(handle, info.size, path)
-                yield bytes(-info.size % tarfile.BLOCKSIZE)
-                if self._writes and not self._writes.is_intact(handle, status, place.name):
-                    self._seen.pop((status.st_dev, status.st_ino), None)
-                    self._leave_out(f"{format_file_name(path)} changed while it was read; try again")
-                    info.type, info.size, info.pax_headers = tarfile.FIFOTYPE, 0, {RETRACTION: "1"}
-                    yield info.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape")
-        finally:
-            if handle >= 0:
-                os.close(handle)
+            for chunk in read_file_chunks(entry.handle, left_bytes, path):
+                left_bytes -= len(chunk)
+                yield chunk
+        except FileOperationError:
+            if not self._writes:
+                raise
+            # The other files of a job still come, because its copies understand retractions.
+            for offset in range(0, left_bytes, CHUNK_BYTES):
+                yield bytes(min(CHUNK_BYTES, left_bytes - offset))
+        yield bytes(-status.st_size % tarfile.BLOCKSIZE)
+        if self._writes and (
+            left_bytes or not self._writes.is_intact(entry.handle, status, entry.place.name)
+        ):
+            self._leave_out(f"{format_file_name(path)} {CHANGED}")
+            yield _build_header(path, tarfile.FIFOTYPE, status)
+        elif status.st_nlink > 1:
+            self._seen[inode] = path
+
+
+def _build_header(path: str, kind: bytes, status: os.stat_result, link_target: str = "") -> bytes:
+    """Return the header of an entry. Pipes do not travel, so their type stands for a retraction."""
+    info = tarfile.TarInfo(path)
+    info.type, info.linkname, info.size = kind, link_target, status.st_size if kind == tarfile.REGTYPE else 0
+    info.mode, info.mtime = status.st_mode & MODE_BITS, status.st_mtime_ns // NS
+    if kind == tarfile.FIFOTYPE:
+        info.pax_headers = {RETRACTION: "1"}
+    elif status.st_mtime_ns % NS:  # make tells files of the same second apart
+        info.pax_headers = {"mtime": f"{Decimal(status.st_mtime_ns) / NS:f}"}
+    info.uid, info.gid = status.st_uid, status.st_gid
+    return info.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape")

@@ -7,8 +7,8 @@ For a process without a control group, `belongs_in` names the file in its /proc 
 With `ids`, the program works as that user and group; with `user`, as that one of the process. `home` replaces the
 user's home folder. `room` has the most bytes that it may write, and what limits them. With
 `space_socket`, it reserves them there instead. The relative paths of a scan begin in `workdir`, which a look
-at the root reports. A second word of `pack` asks for finished files only: it is their time to settle, in ms. The
-files and folders in `withheld` are listed, but never read.
+at the root reports. A further word of `pack` or `read` asks for finished files: it is their time to settle, in ms.
+The files and folders in `withheld` are listed, but never read.
 
 The first line of the output is a JSON document, too: the facts, or {"error": {"code", "detail"}}. Content follows it.
 Lines on stderr name what was left out.
@@ -28,7 +28,7 @@ from workers.storage.browse.account import map_id_to_host, resolve_container_acc
 from workers.storage.browse.agent import serve_ssh_agent
 from workers.storage.browse.editor import serve_edit_requests
 from workers.storage.browse.finder import find_tree_files, read_find_request
-from workers.storage.browse.packer import pack_tree_path, read_file_chunks
+from workers.storage.browse.packer import pack_tree_path, read_file_chunks, read_finished_file
 from workers.storage.browse.scanner import scan_results
 from workers.storage.browse.sftp import SftpServer
 from workers.storage.browse.space import Space, open_space
@@ -72,13 +72,18 @@ def inspect_tree_path(tree: Tree, path: str, first: int, limit: int) -> FileFact
     return build_file_facts(place) | {"total": len(names), "entries": entries}
 
 
-def read_file_range(tree: Tree, path: str, first: int, limit: int) -> tuple[FileFacts, Iterator[bytes]]:
+def read_file_range(
+    tree: Tree, path: str, first: int, limit: int, settle_ms: int = 0
+) -> tuple[FileFacts, Iterator[bytes]]:
     """Return the facts about a file, and at most `limit` bytes of its content from `first` on; all if `limit` is 0."""
     place = tree.require_entry(path)
     if place.kind != "file":
         raise FileOperationError("not_a_file", f"{path} is no file")
     tree.require_readable(place, path)
     handle = place.open()
+    if settle_ms:
+        size, chunks = read_finished_file(handle, path, settle_ms / 1000)
+        return build_file_facts(place) | {"bytes": size}, chunks
     size = max(0, os.fstat(handle).st_size - first)
     size = min(size, limit) if limit else size
     os.lseek(handle, first, os.SEEK_SET)

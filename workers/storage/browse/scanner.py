@@ -11,9 +11,11 @@ import posixpath
 import signal
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from typing import Final, NotRequired, TypedDict
 
-from workers.storage.browse.tree import CHUNK_BYTES, FOLDER, FileOperationError, FolderEntry, Tree
+from workers.storage.browse.tree import CHUNK_BYTES, FileOperationError, FolderEntry, Tree
+from workers.storage.browse.walker import Walker
 from workers.storage.browse.writers import detect_writer
 
 # Entries without content: a file whose signature the request lists, and anything that vanished or cannot be read.
@@ -75,49 +77,43 @@ class Scanner:
             except FileOperationError, OSError:
                 continue
             if top.name != ".":  # the whole container is no result
-                yield from self._scan_tree(top.folder, top.name, str(position))
+                yield from self._scan_tree(top, str(position))
 
-    def _scan_tree(self, folder: int, name: str, path: str) -> Iterator[bytes]:
-        levels: list[Iterator[tuple[int, str, str]]] = [iter([(folder, name, path)])]
-        while levels:
-            try:
-                if (child := next(levels[-1], None)) is None:
-                    levels.pop()
+    def _scan_tree(self, top: FolderEntry, name: str) -> Iterator[bytes]:
+        walker = Walker(
+            self._tree,
+            settle_s=self._settle_s,
+            is_skipped=self._skipped.__contains__,
+            needs_content=lambda path, status: compute_signature(path, status) not in self._signatures,
+        )
+        with closing(walker.walk(top, name)) as entries:
+            for entry in entries:
+                place, path = entry.place, entry.path
+                if entry.error or place.status is None:
+                    yield _encode_entry({"path": path, "type": UNREADABLE})
+                elif self._tree.is_withheld(place):
                     continue
-                folder, name, path = child
-                if path in self._skipped:
-                    continue
-                status = os.lstat(name, dir_fd=folder)
-                entry = FolderEntry(folder, name, status)
-                if self._tree.is_withheld(entry):
-                    continue
-                if entry.kind == "file":
-                    yield from self._scan_file(entry, status, path)
-                elif entry.kind == "link":
-                    target = os.readlink(name, dir_fd=folder)  # noqa: PTH115 - a Path has no open folder
-                    yield _encode_entry({"path": path, "type": "link", "to": target})
-                elif entry.kind == "folder" and status.st_dev not in self._tree.closed:
-                    levels.append(_list_children(os.open(name, FOLDER, dir_fd=folder), path))
-                    yield _encode_entry(_describe_entry(path, "folder", status))
-            except FileOperationError, OSError:
-                yield _encode_entry({"path": path, "type": UNREADABLE})
+                elif place.kind == "file":
+                    yield from self._scan_file(entry.handle, place.status, path)
+                elif place.kind == "link":
+                    yield _encode_entry({"path": path, "type": "link", "to": entry.link_target})
+                elif place.kind == "folder" and place.status.st_dev not in self._tree.closed:
+                    yield _encode_entry(_describe_entry(path, "folder", place.status))
 
-    def _scan_file(self, entry: FolderEntry, status: os.stat_result, path: str) -> Iterator[bytes]:
-        if (signature := compute_signature(path, status)) in self._signatures:
-            yield _encode_entry({"path": path, "type": UNCHANGED, "signature": signature})
+    def _scan_file(self, handle: int, status: os.stat_result, path: str) -> Iterator[bytes]:
+        if handle < 0:
+            yield _encode_entry(
+                {"path": path, "type": UNCHANGED, "signature": compute_signature(path, status)}
+            )
             return
         # The handle keeps this version, even if the job renames a newer one over it.
-        handle = entry.open()
-        try:
-            status = os.fstat(handle)
-            scanned = _describe_entry(path, "file", status) | {"size": status.st_size}
-            # Timestamps are coarse, so a file that was just written could change again and keep its signature.
-            if not self._compute_unsettled_s(status):
-                scanned["signature"] = compute_signature(path, status)
-            yield _encode_entry(scanned)
-            yield from self._read_content(handle, status)
-        finally:
-            os.close(handle)
+        status = os.fstat(handle)
+        scanned = _describe_entry(path, "file", status) | {"size": status.st_size}
+        # Timestamps are coarse, so a file that was just written could change again and keep its signature.
+        if not self._compute_unsettled_s(status):
+            scanned["signature"] = compute_signature(path, status)
+        yield _encode_entry(scanned)
+        yield from self._read_content(handle, status)
 
     def _read_content(self, handle: int, status: os.stat_result) -> Iterator[bytes]:
         """Yield exactly the announced number of bytes, and then the verdict."""
@@ -148,14 +144,6 @@ class Scanner:
     def _compute_unsettled_s(self, status: os.stat_result) -> float:
         """Return how much longer the file has to stay unchanged."""
         return min(self._settle_s, max(0.0, status.st_ctime + self._settle_s - time.time()))
-
-
-def _list_children(folder: int, path: str) -> Iterator[tuple[int, str, str]]:
-    try:
-        for name in sorted(os.listdir(folder)):  # noqa: PTH208 - a Path has no open folder
-            yield folder, name, f"{path}/{name}"
-    finally:
-        os.close(folder)
 
 
 def _describe_entry(path: str, kind: str, status: os.stat_result) -> ScannedEntry:

@@ -12,7 +12,6 @@ from typing import Final
 WAIT_BUDGET_S: Final = 30.0
 POLL_S: Final = 0.05
 SNIFFED_BYTES: Final = 8_192
-# These files only grow, and are of use at any length.
 _LOG_NAME: Final = re.compile(r".*\.(log|out|err|wandb)|metrics\.(csv|jsonl)|.*tfevents.*", re.DOTALL)
 
 
@@ -31,7 +30,7 @@ class WriteDetector:
 
     def wait_until_finished(self, handle: int, name: str) -> bool:
         """Wait a moment for the writer of an open file, and return whether the file may be taken."""
-        if _LOG_NAME.fullmatch(name):
+        if is_log_name(name):
             return True
         for _ in range(int(self._settle_s / POLL_S) + 2):
             if self._is_finished(handle):
@@ -45,7 +44,7 @@ class WriteDetector:
     def is_intact(self, handle: int, before: os.stat_result, name: str) -> bool:
         """Say whether what was read since `before` is one finished state of the file."""
         after = os.fstat(handle)
-        if _LOG_NAME.fullmatch(name):
+        if is_log_name(name):
             return after.st_size >= before.st_size
         is_same = (after.st_size, after.st_mtime_ns) == (before.st_size, before.st_mtime_ns)
         return is_same and self._is_finished(handle)
@@ -57,6 +56,11 @@ class WriteDetector:
         if has_writer and not _is_whole_lines(handle):
             return False
         return abs(time.time() - os.fstat(handle).st_ctime) >= self._settle_s
+
+
+def is_log_name(name: str) -> bool:
+    """Return whether a file of this name only grows, and is of use at any length."""
+    return bool(_LOG_NAME.fullmatch(name))
 
 
 def detect_writer(handle: int) -> bool | None:

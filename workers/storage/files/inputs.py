@@ -20,6 +20,7 @@ from deployments.rules.progress import Progress
 from deployments.rules.states import Desired
 from deployments.services.timeline import record_node_notice
 from deployments.spec.ensemble.fields.volumes import iter_required_folders
+from deployments.spec.formats.bundle import Bundle
 from deployments.spec.formats.entries import FOLDER
 from deployments.statements.results import ContinuesWithAttempt
 from deployments.storage.results.retention import is_handed_over
@@ -42,6 +43,7 @@ from workers.storage.files.trees import ensure_bundle_tree, stream_seed_archive
 from workers.storage.files.volume_bundles import merge_instance_bundle, needs_bundle_merge
 from workers.storage.files.volume_merge import ensure_volume_folder
 from workers.storage.results.checkpoints import require_saved_version
+from workers.storage.results.limits import ResultsLimit
 from workers.storage.results.restoring import (
     EarlierResults,
     ResultsUnavailableError,
@@ -198,7 +200,13 @@ def _fetch_earlier_results(
     # The copy checks each chunk, and deletes a damaged one. Only the try after that looks for others.
     is_damaged = source is not None and store.has_bundle(digest) and not store.list_bundle_files(digest)
 
+    limit = ResultsLimit.for_job(allocation)
+
+    def approve(bundle: Bundle, missing_bytes: int) -> None:
+        limit.require_space_to_restore(bundle.size, missing_bytes)
+
     def load() -> EarlierResults:
+        approve(store.read_bundle(digest), 0)
         if is_damaged:
             store.verify(digest, request.progress)
         return EarlierResults.load(allocation, digest, is_refetchable=source is not None)
@@ -212,6 +220,7 @@ def _fetch_earlier_results(
             report=request.progress,
             stopped=request.cancelled,
             allocation=allocation,
+            approve=approve,
         )
     except Refusal as refusal:
         if source is not None and refusal.status not in FINAL_STATUSES and not request.cancelled():
@@ -307,6 +316,7 @@ def fetch_bundle_and_run[Result](
     report: Callable[[str | Progress], None] = lambda progress: None,
     stopped: Callable[[], bool] = lambda: False,
     allocation: Allocation | None = None,
+    approve: Callable[[Bundle, int], None] = lambda bundle, missing_bytes: None,
 ) -> Result:
     """Return the result of `use`, which needs a complete bundle. Get the chunks that it finds missing or damaged.
 
@@ -325,7 +335,9 @@ def fetch_bundle_and_run[Result](
             with _lock_fetch(lock, report, stopped) as waited:
                 if not waited:
                     report_to_all = partial(_publish_fetch_progress, lock, report)
-                    BundleFetcher(store, digest, source, report_to_all, stopped).fetch_missing(allocation)
+                    BundleFetcher(store, digest, source, report_to_all, stopped, approve).fetch_missing(
+                        allocation
+                    )
                     # The tree of another version may have taken shared chunks. The next round finds them there.
                     with suppress(MissingChunkError):
                         store.commit_bundle(digest)

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from django.conf import settings
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.chain.waits import build_never_met_refusal
@@ -14,6 +15,7 @@ from deployments.models import Allocation, ResultsVersion
 from deployments.spec.formats.entries import LINK, ROOT, describe_link_escape
 from deployments.storage.results.reader import ResultsReader
 from deployments.storage.results.versions import load_recorded_results
+from node.machine.rules.quantities import format_byte_size
 from node.workers.stopping import raise_if_stopping
 from workers.storage.files.bundle_builder import BundleBuilder
 from workers.storage.files.store import BundleStore, MissingChunkError
@@ -26,9 +28,7 @@ def bundle_results(owner: Identity, sources: Sequence[tuple[str, Allocation]]) -
 
     Raise Refusal if the site lacks some of what an allocation has left, or if work that has succeeded has left nothing.
     """
-    builder = BundleBuilder(
-        BundleStore.for_owner(settings.DMS_HOME.root, owner.did), lambda size: raise_if_stopping()
-    )
+    builder = BundleBuilder(BundleStore.for_owner(settings.DMS_HOME.root, owner.did), _check_growth)
     _require_some_result([allocation for _, allocation in sources])
     for folder, allocation in sources:
         spec = allocation.parsed_spec
@@ -43,6 +43,16 @@ def bundle_results(owner: Identity, sources: Sequence[tuple[str, Allocation]]) -
     if builder.left_out:
         raise build_never_met_refusal(f"the results cannot be mounted: {builder.left_out[0]}")
     return builder.finish().digest
+
+
+def _check_growth(size_bytes: int) -> None:
+    """End early, because the results of a lender may name the same chunks for terabytes."""
+    raise_if_stopping()
+    if size_bytes > NUMBERS.files_max_bytes:
+        limit = format_byte_size(NUMBERS.files_max_bytes)
+        raise build_never_met_refusal(
+            f"the results cannot be mounted: they have more than {limit} (DMS_FILES_MAX_BYTES)"
+        )
 
 
 def _require_some_result(allocations: Sequence[Allocation]) -> None:

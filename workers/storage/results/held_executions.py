@@ -13,8 +13,8 @@ from contextlib import closing
 from dataclasses import replace
 from pathlib import PurePosixPath
 
-from capabilities.config.numbers import NUMBERS
 from deployments.access.worker_interfaces import Terminal
+from deployments.lifecycle.allocation.selectors import load_last_disk_use
 from deployments.lifecycle.allocation.services.kept_containers import (
     list_kept_containers,
     list_result_holders,
@@ -41,7 +41,7 @@ def measure_held_execution(allocation: Allocation, executor: Runtime) -> int:
     try:
         return max(executor.measure_disk_usage(allocation.execution_id), 1)
     except ExecutorError:
-        return NUMBERS.results_max_bytes
+        return max(load_last_disk_use(allocation), allocation.resources.disk_bytes, 1)
 
 
 def release_held_executions(node: Node) -> None:

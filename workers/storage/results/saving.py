@@ -25,6 +25,7 @@ from workers.storage.results.archive_import import import_archive
 from workers.storage.results.builder import ResultsBuilder
 from workers.storage.results.changes import ChangeFilter
 from workers.storage.results.held_executions import measure_held_execution
+from workers.storage.results.limits import ResultsLimit
 from workers.storage.results.restoring import build_change_filter
 from workers.storage.results.retention import drop_superseded_versions
 from workers.storage.results.snapshot_folders import get_snapshot_folder
@@ -41,6 +42,9 @@ CHECK_EVERY_S: Final = 1.0
 FIRST_REPORT_S: Final = 0.02
 # The engine sends the holes of a file as zeros, which could take days to skip.
 SKIPPED_MAX_BYTES: Final = 128 << 30
+# Small files may exceed the limit by so much together, so that the large ones before them do not crowd them out.
+SMALL_FILE_BYTES, SMALL_FILES_EXTRA_BYTES = 1 << 20, 256 << 20
+HUGE_FILES_MAX: Final = 8
 PROBLEMS_NAMED_MAX: Final = 10
 DISK_FULL: Final = "the disk of the machine is full"
 
@@ -106,7 +110,12 @@ def _write_version(
     snapshots, read_at_ns = ResultsStore(get_snapshot_folder(allocation)), time.time_ns()
     with ResultsBuilder(store, neighbor=snapshots) as builder, store.flush_meanwhile():
         collector = ResultsCollector(
-            builder, store, alive, can_wait=can_wait, withheld=list_secret_paths(spec)
+            builder,
+            store,
+            alive,
+            ResultsLimit.for_job(allocation),
+            can_wait=can_wait,
+            withheld=list_secret_paths(spec),
         )
         folder = build_change_filter(allocation) if spec.keep_changes else None
         for position, path in enumerate(paths):
@@ -140,6 +149,10 @@ class ResultsLimitError(Exception):
     """The rest of a file or folder is not read."""
 
 
+class HugeFileError(Exception):
+    """The archive has to be opened again, without a file that would take too long to skip."""
+
+
 class ResultsCollector:
     """Reads the paths of an execution within the limits. `places` and `omissions` are those of `AttemptResults`."""
 
@@ -148,6 +161,7 @@ class ResultsCollector:
         builder: ResultsBuilder,
         store: ResultsStore,
         alive: Callable[[str], None],
+        limit: ResultsLimit,
         *,
         can_wait: bool = False,
         withheld: tuple[str, ...] = (),
@@ -155,11 +169,13 @@ class ResultsCollector:
         self.places: list[str] = []
         self.omissions: list[Omission] = []
         self._builder, self._store, self._alive = builder, store, alive
-        self._can_wait, self._withheld = can_wait, withheld
+        self._limit, self._can_wait, self._withheld = limit, can_wait, withheld
         self._disk_checked_at = 0.0
         self.limit_kind = OmissionKind.LOST
         self._limit_reason = ""
         self._size = self._missing = self._skipped = 0
+        # By their paths below the current place.
+        self._huge_files: set[bytes] = set()
 
     def add(
         self,
@@ -174,7 +190,8 @@ class ResultsCollector:
         The `uploads` in it are results even if they are unchanged. If the executor knows that, they are not read.
         """
         position, size = len(self.places), self._size
-        for number in range(TRIES):
+        self._huge_files, tries_left = set(), TRIES
+        while True:
             try:
                 place, chunks, unread = self._open(executor, execution_id, path, changes, uploads or {})
                 self._builder.withhold(position, place, self._withheld)
@@ -183,10 +200,14 @@ class ResultsCollector:
                 self._add_unread_uploads(position, place, unread)
                 self.places.append(place)
                 return
-            except ExecutorError as error:
+            except HugeFileError:
                 self._builder.remove_position(position)
                 self._size = size
-                if not error.transient or number == TRIES - 1:
+                continue
+            except ExecutorError as error:
+                self._builder.remove_position(position)
+                self._size, tries_left = size, tries_left - 1
+                if not (error.transient and tries_left):
                     self.places.append("")
                     self._record_error(error, path)
                     return
@@ -202,12 +223,12 @@ class ResultsCollector:
         uploads: Mapping[bytes, BundleEntry],
     ) -> tuple[str, Generator[bytes], dict[bytes, BundleEntry]]:
         """Return the place, its archive, and the `uploads` that the archive lacks because they are unchanged."""
-        if changes or uploads:
-            folder, is_skipped = (
-                (changes.folder, changes.is_skipped)
-                if changes
-                else (posixpath.normpath(path), lambda _: False)
-            )
+
+        def is_skipped(below: bytes) -> bool:
+            return below in self._huge_files or bool(changes and changes.is_skipped(below))
+
+        if changes or uploads or (self._huge_files and posixpath.isabs(path)):
+            folder = changes.folder if changes else posixpath.normpath(path)
             place, chunks, unchanged = executor.open_changes(execution_id, folder, is_skipped)
             present = set(map(os.fsencode, unchanged))
             unread = {below: entry for below, entry in uploads.items() if below in present}
@@ -250,7 +271,7 @@ class ResultsCollector:
                     return self._builder.entries.get(os.fsencode(str(number) / path.relative_to(top)))
             return None
 
-        self._missing, problems = 0, []
+        self._missing, problems = len(self._huge_files), []
         with open_chunk_stream(self._stream_with_progress(chunks)) as archive:
             try:
                 problems = import_archive(
@@ -288,10 +309,15 @@ class ResultsCollector:
             self._size += size
             return True
         self._missing += 1
-        self._skipped += size
-        if self._skipped > SKIPPED_MAX_BYTES:
+        if self._skipped + size <= SKIPPED_MAX_BYTES:
+            self._skipped += size
+            return False
+        below = path.partition(b"/")[2]
+        # The file comes again if only the engine can read the folder.
+        if not below or below in self._huge_files or len(self._huge_files) >= HUGE_FILES_MAX:
             raise ResultsLimitError
-        return False
+        self._huge_files.add(below)
+        raise HugeFileError
 
     def _has_room_for_entry(self) -> bool:
         if len(self._builder.entries) > NUMBERS.results_max_count:
@@ -300,8 +326,10 @@ class ResultsCollector:
         return True
 
     def _is_within_size_limit(self, size: int) -> bool:
-        if self._size + size > NUMBERS.results_max_bytes:
-            self._limit_reason = f"results may have {format_byte_size(NUMBERS.results_max_bytes)}"
+        extra_bytes = SMALL_FILES_EXTRA_BYTES if size <= SMALL_FILE_BYTES else 0
+        if self._size + size > self._limit.stored_max_bytes + extra_bytes:
+            disk = format_byte_size(self._limit.disk_bytes)
+            self._limit_reason = f"it may use {disk} of the machine's disk"
             return False
         return True
 
@@ -312,7 +340,10 @@ class ResultsCollector:
         if size > BUFFER_BYTES or now - self._disk_checked_at > CHECK_EVERY_S:
             self._disk_checked_at = now
             free = measure_free_bytes(self._store.root)
-            if free is not None and free - size < NUMBERS.home_min_free_bytes:
+            reserve_bytes = (
+                self._limit.compute_reserve_bytes(self._size + size) if size > SMALL_FILE_BYTES else 0
+            )
+            if free is not None and free - size < max(NUMBERS.home_min_free_bytes, reserve_bytes):
                 if self._can_wait:
                     raise DiskFullError
                 self._limit_reason = DISK_FULL

@@ -2,17 +2,20 @@
 
 A job writes while it is read, and half a checkpoint is worse than an old one. So a file that changes meanwhile keeps
 its version of the previous snapshot, or is left out. It may be about to replace another file, so such a snapshot also
-keeps the files that the job has deleted. Only a growing log is taken while it changes.
+keeps the files that the job has deleted. Only a growing log is taken while it changes. A new folder comes
+whole or not at all.
 """
 
 import json
 import os
+import posixpath
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import IO, Final
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.bundle import compute_chunk_digest
 from deployments.spec.formats.entries import (
     BUNDLE_CHUNK_BYTES,
@@ -25,9 +28,11 @@ from deployments.spec.formats.entries import (
     decode_file_name,
     format_mtime,
     include_external_links,
+    quote_file_name,
 )
-from deployments.storage.results.copies import require_results_size
+from deployments.storage.results.copies import TOO_LARGE
 from workers.storage.browse.scanner import CHANGED, STABLE, UNCHANGED, UNREADABLE, ScannedEntry
+from workers.storage.browse.writers import is_log_name
 from workers.storage.results.builder import ResultsBuilder
 from workers.storage.results.store import ResultsStore
 
@@ -60,13 +65,16 @@ class Snapshot:
 class SnapshotBuilder:
     """Builds one snapshot in `bundle`."""
 
-    def __init__(self, store: ResultsStore, bundle: ResultsBuilder, previous: Snapshot, now: float) -> None:
+    def __init__(
+        self, store: ResultsStore, bundle: ResultsBuilder, previous: Snapshot, now: float, max_bytes: int
+    ) -> None:
+        self._max_bytes = max_bytes
         self.bundle, self._previous, self._now = bundle, previous, now
         earlier_entries = (
             include_external_links(store.read_entries(previous.digest)) if previous.digest else ()
         )
         self._earlier = {entry.path: entry for entry in earlier_entries if entry.path[:1].isdigit()}
-        self._signatures: list[str] = []
+        self._signatures: dict[bytes, str] = {}
         self._changing: dict[str, FileSighting] = {}
         self._size = 0
 
@@ -80,7 +88,7 @@ class SnapshotBuilder:
             elif kind == UNREADABLE:
                 self._changing[scanned["path"]] = FileSighting(self._now)
             elif kind == UNCHANGED:
-                self._signatures.append(scanned["signature"])
+                self._signatures[path] = scanned["signature"]
                 self.bundle.note_present([path])
                 if path in self._earlier:  # otherwise it is no result
                     self._add_entry(self._earlier[path])
@@ -98,12 +106,15 @@ class SnapshotBuilder:
                 continue
             output.readline(LINE_MAX_BYTES)
         if "signature" in scanned:
-            self._signatures.append(scanned["signature"])
+            self._signatures[os.fsencode(scanned["path"])] = scanned["signature"]
 
     def _receive_file(self, path: bytes, scanned: ScannedEntry, output: IO[bytes]) -> None:
         size = scanned["size"]
-        if not self.bundle.may_be_unchanged(path, size):
-            require_results_size(self._size + size)
+        # Holes take no space in the store, so only this keeps them from being read for days.
+        if self._size + size > self._max_bytes and not self.bundle.may_be_unchanged(path, size):
+            name = quote_file_name(path.partition(b"/")[2])
+            detail = f"with {name}, they are larger than the disk that the job may use"
+            raise Refusal(TOO_LARGE, detail, status=413)
         chunks = self.bundle.store_content(_read_content(output, size), size)
         mode, modified = scanned["mode"] & MODE_MAX | 0o400, format_mtime(scanned["modified_ns"])
         entry = BundleEntry(path, FILE, mode, size, chunks, modified=modified)
@@ -111,7 +122,7 @@ class SnapshotBuilder:
         if verdict == STABLE:
             self._add_entry(entry)
             if "signature" in scanned:
-                self._signatures.append(scanned["signature"])
+                self._signatures[path] = scanned["signature"]
         elif verdict != CHANGED:
             self._changing[scanned["path"]] = FileSighting(self._now)
         elif self._extends_earlier_version(entry) or self._has_grown_for_long(entry):
@@ -168,8 +179,30 @@ class SnapshotBuilder:
             for path, sighting in self._changing.items()
         )
 
+    def _drop_unfinished_folders(self) -> None:
+        """Leave out the files of a new folder that lacks one of them: a job would continue with half a checkpoint.
+
+        A file that the last scan has seen changing may never be finished, and no longer holds its folder back.
+        """
+        lacking = [
+            os.fsencode(path)
+            for path in self._changing.keys() - self._previous.changing.keys()
+            if not is_log_name(posixpath.basename(path))
+        ]
+        entries = self.bundle.entries
+        # A folder itself lacks files if it was being deleted.
+        folders = {path if path in entries else posixpath.dirname(path) for path in lacking}
+        folders = {path for path in folders if b"/" in path and path not in self._earlier}
+        for path in [path for path in entries if posixpath.dirname(path) in folders] if folders else ():
+            if entries[path].type != FOLDER:
+                del entries[path]
+                self._signatures.pop(path, None)
+        for path in folders and folders - set(map(posixpath.dirname, entries)):
+            entries.pop(path, None)
+
     def finish(self, paths: Sequence[str]) -> Snapshot:
         """Return the snapshot of the results that the ensemble lists as `paths`."""
+        self._drop_unfinished_folders()
         # A job may replace its whole folder, which is then absent for a moment.
         lacks_path = any(
             top in self._earlier and top not in self.bundle.entries for top in _list_top_names(paths)
@@ -180,8 +213,7 @@ class SnapshotBuilder:
         else:
             self.bundle.confirm_read_whole()
         digest = self.bundle.finish(paths).digest
-        require_results_size(self.bundle.measure_files())
-        return Snapshot(digest, self._signatures, self._changing)
+        return Snapshot(digest, list(self._signatures.values()), self._changing)
 
 
 def _read_content(output: IO[bytes], size: int) -> Iterator[bytes]:

@@ -42,6 +42,7 @@ from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.storage.browse.scanner import ScanRequest, compute_signature
 from workers.storage.files.store import BundleStore, MissingChunkError, open_atomic_file
 from workers.storage.results.builder import ResultsBuilder
+from workers.storage.results.limits import ResultsLimit
 from workers.storage.results.restoring import build_change_filter
 from workers.storage.results.snapshot_builder import LINE_MAX_BYTES, Snapshot, SnapshotBuilder
 from workers.storage.results.snapshot_folders import (
@@ -156,8 +157,9 @@ def _take_snapshot(allocation: Allocation, store: ResultsStore, *, has_offered: 
             require_copy_space(stored_bytes, limits, written_bytes=stored_bytes - size)
 
     previous = _read_state(store.root / SNAPSHOT, Snapshot) or Snapshot()
+    max_bytes = ResultsLimit.for_job(allocation).stored_max_bytes
     with ResultsBuilder(store, neighbor=ResultsStore.for_job(allocation), on_chunk=check_chunk) as bundle:
-        builder = SnapshotBuilder(store, bundle, previous, time.time())
+        builder = SnapshotBuilder(store, bundle, previous, time.time(), max_bytes)
         places = _scan_execution(allocation, builder, previous.signatures)
         require_running_attempt(allocation.pk, allocation.attempt)
         paths = allocation.parsed_spec.results

@@ -6,7 +6,6 @@ The limit holds for what an allocation writes to its own disk and to its volumes
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from capabilities.config.numbers import NUMBERS
 from capabilities.rules.statements import Statement
 from deployments.models import Allocation
 from deployments.rules.events import FIELD_MAX, News
@@ -14,7 +13,7 @@ from deployments.rules.limit_hints import SINGLE_TASK
 from deployments.rules.limits import compute_resource_limits
 from deployments.services.timeline import broadcast_deployment_change, record_node_notice
 from deployments.spec.ensemble.model import LIMIT
-from deployments.statements.service_notices import DiskNearlyFull, LargestDiskUse, ResultsNearlyTooLarge
+from deployments.statements.service_notices import DiskNearlyFull, LargestDiskUse
 from node.machine.rules.resources import Resources
 from node.models import Volume
 from node.selectors import find_onboarded_resources
@@ -62,15 +61,6 @@ def warn_near_disk_limit(
         largest_use=place() if place else None,
     )
     _record_warning(allocation, warning, disk_percent=percent)
-
-
-def warn_near_results_limit(allocation: Allocation, size: int) -> None:
-    """Write a line on the timeline when the results have just reached 80 or 95 percent of what the node stores."""
-    limit = NUMBERS.results_max_bytes
-    percent = _find_warning_percentage(size, limit)
-    warnings = allocation.events.filter(fields__notice__code=ResultsNearlyTooLarge.code)
-    if percent and not warnings.filter(fields__notice__fields__percent__gte=percent).exists():
-        _record_warning(allocation, ResultsNearlyTooLarge(allocation.node.name, size, limit, percent))
 
 
 def _find_warning_percentage(used: int, limit: int) -> int:

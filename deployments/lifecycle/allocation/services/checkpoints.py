@@ -113,7 +113,7 @@ def build_incomplete_results_refusal(instance: Allocation, reason: str) -> Refus
         Cause.RESULTS_INCOMPLETE,
         f"the results of {instance.name} are incomplete: {reason}",
         status=409,
-        hint=f"{DMS} start {instance.deployment_id[:8]} --no-resume starts it without them",
+        hint=f"{DMS} start {instance.deployment_id[:8]} --no-resume starts it from the beginning",
     )
 
 

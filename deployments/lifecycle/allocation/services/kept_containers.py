@@ -15,6 +15,7 @@ from deployments.models.allocation import END_KNOWN_AT
 from deployments.rules import states
 from deployments.rules.failures import Cause
 from deployments.rules.limits import compute_resource_limits
+from deployments.spec.ensemble.model import AllocationType
 from deployments.spec.ensemble.workload.model import KEEP
 from node.machine.rules.quantities import format_byte_size
 from node.machine.services.kept_containers import sum_kept_container_bytes
@@ -68,6 +69,15 @@ def list_startable_deployments() -> QuerySet[Deployment]:
 def list_result_holders() -> QuerySet[Allocation]:
     """Return the allocations whose last execution has the only copy of results."""
     return Allocation.objects.filter(HOLDS_RESULTS)
+
+
+def would_replace_held_results(instance: Allocation) -> bool:
+    """Return whether a job's next attempt would replace the container that has its only complete results."""
+    return (
+        bool(instance.held_bytes)
+        and instance.type == AllocationType.TASK
+        and not instance.workload.keep_container
+    )
 
 
 def map_kept_containers(deployment_ids: Collection[str]) -> dict[str, list[str]]:

@@ -9,6 +9,7 @@ from django.db.models import Exists, Max, OuterRef, Q, QuerySet
 
 from capabilities.rules.statements import Statement
 from deployments.lifecycle.allocation.rules import recovery
+from deployments.lifecycle.allocation.services.kept_containers import would_replace_held_results
 from deployments.lifecycle.allocation.services.order import (
     build_unmet_condition_filter,
     evaluate_restart_conditions,
@@ -100,8 +101,8 @@ def try_restart_allocation(row: Allocation, *, cause: str, failed: bool, detail:
         return True
     if not failed:
         return False
-    if row.resume and row.held_bytes:
-        return False  # another attempt would replace the container that has the only complete results
+    if would_replace_held_results(row):
+        return False
     ensemble = load_version_ensemble(deployment.version_id)
     if row.name not in ensemble.allocations:
         ensemble = load_version_ensemble(row.version_id)  # it serves until the new version is up

@@ -24,6 +24,7 @@ from deployments.lifecycle.allocation.rules.assignments import (
 )
 from deployments.lifecycle.allocation.rules.health import resolve_health_check
 from deployments.lifecycle.allocation.services.health import build_initial_health_fields
+from deployments.lifecycle.allocation.services.kept_containers import would_replace_held_results
 from deployments.lifecycle.allocation.services.recovery import (
     build_execution_id,
     create_attempt_rows,
@@ -302,8 +303,7 @@ def _judge_end(row: Allocation, ending: ExecutionEnd) -> EndVerdict:
         finished = ServiceFinished(service, machine, before=Overtaken.STOP)
         return EndVerdict(Status.COMPLETED, Cause.COMPLETED, finished)
     would_continue = row.desired == Desired.RUN and (row.stopping or ending.cause in MACHINE_CAUSES)
-    if row.resume and row.held_bytes and would_continue:
-        # Another attempt would replace the container that has the only complete results.
+    if would_continue and would_replace_held_results(row):
         end = build_end_cause(Cause.RESULTS_INCOMPLETE, ending.detail, ending.exit_code)
         return EndVerdict(Status.FAILED, Cause.RESULTS_INCOMPLETE, AttemptFailed(service, machine, end))
     end = build_end_cause(ending.cause, ending.detail, ending.exit_code)

@@ -2,10 +2,12 @@
 
 import io
 import json
+import os
 import shlex
 import tarfile
 import time
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 from asgiref.sync import async_to_sync
@@ -32,8 +34,10 @@ from node.workers.rules import HOST_VARIABLE
 from tests.support.archives import TIME, make_archive
 from tests.support.deployments.arrays import ask
 from tests.support.deployments.uploaded_jobs import UPLOADED_S, Lab
-from tests.support.results import read_files, store_results
+from tests.support.folders import write_files
+from tests.support.results import build_version, read_files, store_results
 from tests.support.web.arrays import create_array, executors_and_no_probe
+from workers.storage.browse.local_process import FileProcess, build_program_argument
 from workers.storage.files import cleanup
 from workers.storage.results.archive_import import import_archive
 from workers.storage.results.builder import ResultsBuilder
@@ -268,6 +272,52 @@ def test_folder_of_an_ended_job_is_its_upload_with_its_changes(lab):
     # The job may have changed any of the files that its results lack.
     store_results(job, "/work", "0/", left_out=["the results are too large"])
     assert list_paths(uploaded="true") == {}
+
+
+def download_results(lab, job):
+    content = read_stream(lab.people.client("bob").get(f"/deployments/{job.deployment_id}/results/download/"))
+    with tarfile.open(fileobj=io.BytesIO(content)) as archive:
+        return [
+            (entry.name, archive.extractfile(entry).read().decode()) for entry in archive if entry.isfile()
+        ]
+
+
+@pytest.mark.django_db(transaction=True, databases="__all__")  # another thread reads the archive
+def test_download_has_the_changes_in_the_folder_beside_the_named_results(lab):
+    job = lab.run(PROJECT, results=["out"])
+    paths, archive = job.parsed_spec.results, make_archive("0/model=weights", "1/logs/loss=1").read()
+    digest, size = build_version(ResultsStore.for_job(job), paths, archive)
+    record_results(job, AttemptResults(size, ("/work/out", "/work"), paths=paths), digest)
+    assert download_results(lab, job) == [("work/logs/loss", "1"), ("out/model", "weights")]
+
+
+@pytest.mark.django_db(transaction=True, databases="__all__")  # another thread reads the archive
+def test_download_from_a_running_job_has_no_upload_and_names_what_it_lacks(lab, tmp_path, monkeypatch):
+    job = lab.start(PROJECT, results=["out", "best"])
+    files = {"out/model": "weights", "logs/loss": "1", ".venv/lib/a.py": "", "run/config": "{}"}
+    work = write_files(tmp_path / "container/work", PROJECT | files)
+    (work / "best").symlink_to("run")
+    for name in PROJECT:
+        os.utime(work / name, (UPLOADED_S, UPLOADED_S))
+    executor = SimpleNamespace(
+        open_terminal=lambda _, command: FileProcess(build_program_argument(command, root=str(work.parent)))
+    )
+    monkeypatch.setattr("workers.streams.terminals.require_local_execution", lambda _: (executor, "1"))
+    monkeypatch.setitem(NUMBERS.__dict__, "results_settle_s", 0.01)
+    with (work / "out/half").open("wb", buffering=0) as half:
+        half.write(b"\0")
+        downloaded = dict(download_results(lab, job))
+        response = lab.people.client("bob").get(
+            f"/api/v1/allocations/{job.pk}/results/newest/content/", {"path": "/work/out/half"}
+        )
+    assert "work/out/half is still being written" in downloaded.pop("INCOMPLETE.txt")
+    assert downloaded == {
+        "out/model": "weights",
+        "best/config": "{}",
+        "work/logs/loss": "1",
+        "work/run/config": "{}",
+    }
+    assert response.status_code == 409
 
 
 def store_folder(instance, files):

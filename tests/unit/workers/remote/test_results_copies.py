@@ -112,6 +112,7 @@ def job(here, there, row, tmp_path, monkeypatch):
     )
     # The node's row describes another site's machine, so it has no ledger here.
     monkeypatch.setattr(snapshots, "measure_snapshot_space", lambda allocation: DiskLimit(1 << 30, "", ""))
+    monkeypatch.setattr(snapshots.ResultsLimit, "for_job", lambda allocation: snapshots.ResultsLimit(1 << 30))
     monkeypatch.setattr(results_copies, "POLL_S", 0)
     cache.clear()
     # The tests of a process share one home, and some here measure the whole store.
@@ -255,10 +256,10 @@ def test_copy_that_does_not_fit_is_reported_once_until_one_fits(job):
 
 
 def test_snapshot_that_does_not_fit_is_reported_on_the_site_of_the_job(job, monkeypatch):
-    monkeypatch.setitem(NUMBERS.__dict__, "results_max_bytes", 1 << 20)
+    monkeypatch.setattr(snapshots.ResultsLimit, "for_job", lambda job: snapshots.ResultsLimit(1))
     run_round(job)
     assert list_reports(job) == [
-        f"on {job.row.node.name}, they are larger than 1 MiB (DMS_RESULTS_MAX_BYTES)"
+        f"on {job.row.node.name}, with 'weights', they are larger than the disk that the job may use"
     ]
 
 

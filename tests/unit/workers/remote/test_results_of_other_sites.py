@@ -19,6 +19,7 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.access.worker_interfaces import ExecCommand
 from deployments.lifecycle.allocation.services.checkpoints import find_saved_results
 from deployments.models import Allocation
 from deployments.spec.formats.bundle import compute_chunk_digest, iter_chunk_sizes
@@ -39,6 +40,7 @@ from workers.remote.logs import list_pending_remote_logs
 from workers.remote.results import fetch_if_due, list_pending_remote_results
 from workers.storage.results.store import ResultsStore
 from workers.streams.log.storage import get_attempt_folder
+from workers.streams.terminals import AllocationTerminals
 
 __all__ = ["here", "row", "there"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
@@ -228,18 +230,22 @@ def test_late_results_of_an_earlier_attempt_are_not_taken_for_the_newest(ended: 
     assert find_saved_results(ended).attempt == 3
 
 
-@pytest.mark.parametrize(
-    ("most", "name", "why"), [(1 << 30, "1", "came damaged"), (1, "0", "larger than 1 B")]
-)
-def test_results_that_cannot_be_fetched_are_reported_as_missing(
-    ended, there, tmp_path, monkeypatch, most, name, why
-):
-    offer(there, tmp_path, make_archive(f"{name}=learned").read())
-    monkeypatch.setitem(NUMBERS.__dict__, "results_max_bytes", most)
+def test_results_that_cannot_be_fetched_are_reported_as_missing(ended, there, tmp_path):
+    offer(there, tmp_path, make_archive("1=learned").read())
     fetch_if_due(ended.pk)
     assert read(ended) == "no_results"
     left = load_recorded_results(ended)
-    assert why in left.left_out[0] and left.retained_paths == (["/work/out"] if most == 1 else [])
+    assert "came damaged" in left.left_out[0] and not left.retained_paths
+
+
+def test_single_files_come_from_the_lender_while_this_site_has_no_space_for_all(ended, there, monkeypatch):
+    monkeypatch.setitem(NUMBERS.__dict__, "home_min_free_bytes", 1 << 60)
+    fetch_if_due(ended.pk)
+    requests = []
+    there.answer = lambda envelope: requests.append(envelope.payload()) or {}
+    with pytest.raises(Refusal, match="no path to a terminal"):
+        AllocationTerminals().open(ended.pk, ExecCommand(files="pack", argv=("/work/out",)))
+    assert [(request["Files"], request["Command"]) for request in requests] == [("pack", ["/work/out"])]
 
 
 def test_one_user_cannot_take_all_download_slots(ended: Allocation, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -3,11 +3,13 @@
 import io
 import json
 import os
+import shutil
 import stat
 import subprocess
 import sys
 import tarfile
 import threading
+import time
 from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
@@ -19,6 +21,7 @@ from deployments.models import Allocation, ResultsVersion
 from deployments.rules.browsing import decode_text_preview, detect_image_type, parse_table_preview
 from deployments.spec.formats.archives import make_root_renamer, open_chunk_stream
 from deployments.storage.results.reader import ResultsReader
+from tests.support.executors.waiting import wait_until
 from tests.support.rows import make_spec_document
 from tests.support.services import wait_for
 from workers.executors.docker.browse import browse_host_folder
@@ -28,7 +31,7 @@ from workers.storage.browse.local_process import (
     build_program_argument,
     build_program_source,
 )
-from workers.storage.browse.packer import pack_tree_path
+from workers.storage.browse.packer import pack_tree_path, read_finished_file
 from workers.storage.browse.program import inspect_tree_path
 from workers.storage.browse.space import Space
 from workers.storage.browse.tree import FileOperationError, Tree
@@ -213,6 +216,54 @@ def test_copy_of_a_job_has_only_finished_files(tmp_path: Path) -> None:
         "out/half.json is still being written; try again later",
         "out/last.pt is still being written; try again later",
     ]
+
+
+def copy_while(tmp_path: Path, change, settle_s: float = 0.001) -> tuple[dict[str, int], list[str]]:
+    """Copy a job's checkpoint, and change its folder after the first chunk. Return the sizes, and what is left out."""
+    (step := tmp_path / "out/step-1").mkdir(parents=True)
+    (step / "model").write_bytes(bytes(1_200_000))
+    (step / "optimizer").write_bytes(b"\0")
+    wait_until(lambda: time.time() - step.stat().st_ctime > 0.05, "the save is over")
+    left_out: list[str] = []
+    _, chunks = pack_tree_path(tree(tmp_path), "/out", left_out.append, settle_s=settle_s)
+    sent = [next(chunks) for _ in range(4)]
+    change(step)
+    unpacked(tree(tmp_path), "/copy", io.BytesIO(b"".join([*sent, *chunks])))
+    return {path.name: path.stat().st_size for path in (tmp_path / "copy/step-1").iterdir()}, left_out
+
+
+def test_checkpoint_that_is_deleted_during_a_copy_arrives_whole(tmp_path: Path) -> None:
+    assert copy_while(tmp_path, shutil.rmtree) == ({"model": 1_200_000, "optimizer": 1}, [])
+
+
+def test_copy_names_a_deleted_file_that_it_could_not_open_in_time(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("workers.storage.browse.walker.OPEN_AHEAD_MAX", 0)
+    assert copy_while(tmp_path, shutil.rmtree)[1] == [
+        "out/step-1/optimizer was deleted during the copy; try again"
+    ]
+
+
+def test_file_that_is_rewritten_during_a_copy_does_not_cost_the_others(tmp_path: Path) -> None:
+    assert copy_while(tmp_path, lambda step: (step / "model").write_bytes(b"new")) == (
+        {"optimizer": 1},
+        ["out/step-1/model changed while it was read; try again"],
+    )
+
+
+def test_copy_gets_the_rest_of_a_save_that_was_under_way(tmp_path: Path) -> None:
+    sizes, left_out = copy_while(tmp_path, lambda step: (step / "config").write_text("{}"), settle_s=60)
+    assert (sizes, left_out) == ({"model": 1_200_000, "optimizer": 1, "config": 2}, [])
+
+
+def test_download_of_one_file_lacks_its_end_if_the_job_rewrites_it(tmp_path: Path) -> None:
+    (tmp_path / "model").write_bytes(b"old")
+    with (tmp_path / "model").open("rb") as file:
+        size, chunks = read_finished_file(file.fileno(), "/model", 0.001)
+        (tmp_path / "model").write_bytes(b"longer")
+        sent: list[bytes] = []
+        with pytest.raises(FileOperationError, match="changed while it was read"):
+            sent.extend(chunks)
+    assert (size, b"".join(sent)) == (3, b"")
 
 
 def test_file_program_runs_standalone_from_its_source_text(folder: Path) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
-from capabilities.config.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Quota
 from node.models import Volume
@@ -18,6 +18,7 @@ from tests.support.deployments import factories
 from tests.support.deployments.billing import PartnerSite
 from workers.executors.base import Cause
 from workers.runner import free_disk
+from workers.storage.results.limits import ResultsLimit
 
 GIB = 1 << 30
 RESOURCES = {"cpu": {"cores": 0.5}, "ram": {"size": "256MiB"}, "disk": {"size": "1GiB", "limit": "free"}}
@@ -176,10 +177,21 @@ def test_job_is_warned_once_before_its_limit(machine: Machine) -> None:
     assert "41 GiB of the 50 GiB" in warning and f"resize {job.deployment_id[:8]} --disk" in warning
 
 
-def test_job_with_a_fixed_disk_is_warned_before_its_results_are_too_large(machine: Machine) -> None:
-    job = submit_job(500, resources=RESOURCES | {"disk": {"size": 400}})
-    for percent in (79, 81, 82):
-        machine.results_gib = NUMBERS.results_max_bytes / GIB * percent / 100
-        assert not is_ended(job, 100)
-    [warning] = list_notices(job)
-    assert "at most 32 GiB" in warning and "DMS_RESULTS_MAX_BYTES" in warning
+def test_large_results_get_no_warning_and_space_for_their_copies(machine: Machine) -> None:
+    job, machine.results_gib, machine.free_gib = submit_job(500), 100, 1_000
+    assert (is_ended(job, 150), list_notices(job)) == (False, [])
+    assert is_ended(job, 301)
+
+
+def test_only_the_disk_of_its_owner_limits_the_results_of_a_job(machine: Machine) -> None:
+    job, machine.free_gib = submit_job(500), 900
+    ResultsLimit.for_job(job).require_space_to_restore(400 * GIB, 400 * GIB)
+    with pytest.raises(Refusal, match="disk of this machine is too full"):
+        ResultsLimit.for_job(job).require_space_to_restore(460 * GIB, 460 * GIB)
+    job.node.preferences = {"owner_share": 10.0}
+    assert ResultsLimit.for_job(job).disk_bytes == 50 * GIB
+    Quota.objects.create(identity=job.owner, disk_bytes=20 * GIB)
+    with pytest.raises(Refusal, match="they have 21 GiB, and it may use 20 GiB"):
+        ResultsLimit.for_job(job).require_space_to_restore(21 * GIB)
+    job.samples.create(at=timezone.now(), attempt=job.attempt, disk_used_bytes=90 * GIB)
+    assert ResultsLimit.for_job(job).stored_max_bytes >= 90 * GIB  # it wrote them before the quota was set

@@ -21,9 +21,12 @@ from deployments.storage.results.reader import ResultsReader
 from tests.support.results import read_files
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.process import archive as sandbox
+from workers.storage.browse.packer import Packer
+from workers.storage.browse.tree import FOLDER, Tree
 from workers.storage.results.builder import ResultsBuilder
 from workers.storage.results.held_executions import open_execution_packer
-from workers.storage.results.saving import ResultsCollector
+from workers.storage.results.limits import ResultsLimit
+from workers.storage.results.saving import DiskFullError, ResultsCollector
 from workers.storage.results.store import ResultsStore
 
 NAMES = st.text(st.characters(exclude_characters="/\0", exclude_categories=("Cs",)), min_size=1, max_size=60)
@@ -87,10 +90,10 @@ class Played:
         return sandbox.open_sandbox_archive(cast(Any, SimpleNamespace(path=self.folder)), path)
 
 
-def collect(executor, folder, *paths, withheld=()):
+def collect(executor, folder, *paths, withheld=(), limit=ResultsLimit(1 << 30), **options):  # noqa: B008 - frozen
     store = ResultsStore(folder / "store")
     with ResultsBuilder(store) as builder:
-        collector = ResultsCollector(builder, store, lambda text: None, withheld=withheld)
+        collector = ResultsCollector(builder, store, lambda text: None, limit, withheld=withheld, **options)
         for path in paths:
             collector.add(executor, "execution", path)
         digest = builder.finish(paths).digest
@@ -117,21 +120,29 @@ def test_results_over_the_size_limit_are_left_out_and_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("workers.storage.results.saving.PAUSE_S", 0.0)
-    monkeypatch.setitem(NUMBERS.__dict__, "results_max_bytes", 10_000)
     monkeypatch.setitem(NUMBERS.__dict__, "home_min_free_bytes", 0)
     inside = tmp_path / "work"
     (inside / "out" / "empty").mkdir(parents=True)
-    (inside / "out" / "large").write_bytes(b"x" * 20_000)
+    (inside / "out" / "fits").write_bytes(fits := b"x" * (2 << 20))
+    (inside / "out" / "large").hardlink_to(inside / "out" / "fits")
     (inside / "out" / "small").write_bytes(b"small")
     (inside / "model").write_bytes(b"model")
     executor: Any = Played(tmp_path)
-    archive, reader = collect(executor, tmp_path, "out", "none", "model")
+    archive, reader = collect(executor, tmp_path, "out", "none", "model", limit=ResultsLimit(1 << 20))
     assert archive.places == ["/work/out", "", "/work/model"]
     assert archive.omissions == [
-        Omission("1 file of /work/out is missing: results may have 9.76 KiB", OmissionKind.LOST, "/work/out"),
+        Omission(
+            "1 file of /work/out is missing: it may use 1 MiB of the machine's disk",
+            OmissionKind.LOST,
+            "/work/out",
+        ),
         Omission("there is no /work/none, or it is outside of /work", OmissionKind.ABSENT, "none"),
     ]
-    assert read_files(reader) == {"/work/out/small": b"small", "/work/model": b"model"}
+    assert read_files(reader) == {
+        "/work/out/fits": fits,
+        "/work/out/small": b"small",
+        "/work/model": b"model",
+    }
     assert reader.entries[b"work/out/empty"].type == "folder"
 
 
@@ -159,6 +170,40 @@ def test_symlinked_result_is_stored_as_its_target_content(work: Path) -> None:
     names, left_out = stored(work, "out", "up", "top")
     assert names == ["work/out", "work/out/model"]
     assert [text.partition(",")[0] for text in left_out] == ["there is no /work/up", "there is no /work/top"]
+
+
+def test_huge_file_with_holes_does_not_cost_the_files_after_it(work: Path) -> None:
+    class Skipping(Played):
+        def open_changes(self, execution_id, folder, is_skipped):
+            def pack():
+                with Tree(os.open(work, FOLDER)) as tree:
+                    packer = Packer(
+                        tree,
+                        print,
+                        report_special_files=False,
+                        is_skipped=lambda name: is_skipped(name.partition("/")[2].encode()),
+                    )
+                    yield from packer.pack(tree.require_entry("run3"), "run3")
+
+            return folder, pack(), ()
+
+    with (work / "run3/data.mdb").open("wb") as file:
+        file.truncate(1 << 40)
+    (work / "run3/model").write_text("weights")
+    archive, reader = collect(Skipping(work.parent), work.parent, "/work/run3", can_wait=True)
+    assert read_files(reader) == {"/work/run3/model": b"weights"}
+    assert [omission.text.partition(":")[0] for omission in archive.omissions] == [
+        "1 file of /work/run3 is missing"
+    ]
+
+
+def test_large_results_of_a_guest_leave_the_reserve_of_the_lender(work: Path, monkeypatch) -> None:
+    monkeypatch.setitem(NUMBERS.__dict__, "home_min_free_bytes", 0)
+    monkeypatch.setattr("workers.storage.results.saving.measure_free_bytes", lambda folder: 3 << 20)
+    (work / "run3/model").write_bytes(bytes(2 << 20))
+    assert not collect(Played(work.parent), work.parent, "run3", can_wait=True)[0].omissions
+    with pytest.raises(DiskFullError):
+        collect(Played(work.parent), work.parent, "run3", can_wait=True, limit=ResultsLimit(1 << 30, 2 << 20))
 
 
 def test_the_number_of_results_is_bounded(work: Path, monkeypatch: pytest.MonkeyPatch) -> None:

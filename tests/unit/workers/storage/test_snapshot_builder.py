@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -31,12 +32,13 @@ class Job:
         self.last = Snapshot()
         self.now = 0.0
         self.settle_s = 0.0
+        self.max_bytes = 1 << 30
         self.read_files: list[str] = []
 
     def take_snapshot(self, **meanwhile: Callable[[], object]) -> dict[str, bytes]:
         """Return the files of a new snapshot. Each action runs when the file of its name is about to be read."""
         with ResultsBuilder(self.store) as bundle:
-            self.builder = SnapshotBuilder(self.store, bundle, self.last, self.now)
+            self.builder = SnapshotBuilder(self.store, bundle, self.last, self.now, self.max_bytes)
             self.builder.add_scan(open_chunk_stream(self._scan(meanwhile)))
             self.last = self.builder.finish(["out"])
         self.store.clean({self.last.digest}, older_s=-1)
@@ -57,6 +59,7 @@ class Job:
                 yield data
 
     def write(self, name: str, content: bytes) -> None:
+        (self.out / name).parent.mkdir(exist_ok=True)
         (self.out / name).write_bytes(content)
 
     def append(self, name: str, content: bytes = b"more\n") -> Callable[[], None]:
@@ -189,9 +192,26 @@ def test_scan_waits_only_for_a_file_that_is_open_for_writing(job, monkeypatch):
     assert (job.out / "open").read_bytes() == b"half and more"
 
 
-def test_results_above_the_limit_are_refused_before_they_are_stored(job, monkeypatch):
-    monkeypatch.setitem(NUMBERS.__dict__, "results_max_bytes", len(WEIGHTS) - 1)
+def test_checkpoint_that_is_deleted_during_the_scan_is_copied_whole(job):
+    checkpoint = {"step-1/model": WEIGHTS, "step-1/optimizer": b"1"}
+    for name, content in checkpoint.items():
+        job.write(name, content)
+    assert job.take_snapshot(**{"step-1/model": lambda: shutil.rmtree(job.out / "step-1")}) == checkpoint
+
+
+def test_new_checkpoint_stays_out_of_a_snapshot_until_it_is_whole(job):
+    job.write("step-1/model", b"1")
+    first = job.take_snapshot()
+    job.write("step-2/model", b"2")
+    job.write("step-2/optimizer", b"\0")
+    assert job.take_snapshot(**{"step-2/optimizer": job.append("step-2/optimizer")}) == first
+    assert b"0/step-2" not in job.builder.bundle.entries
+    assert job.take_snapshot() == first | {"step-2/model": b"2", "step-2/optimizer": b"\0more\n"}
+
+
+def test_results_above_the_disk_of_the_job_are_refused_before_they_are_stored(job):
+    job.max_bytes = len(WEIGHTS) - 1
     job.write("weights", WEIGHTS)
-    with pytest.raises(Refusal, match="DMS_RESULTS_MAX_BYTES"):
+    with pytest.raises(Refusal, match="with 'weights', they are larger than the disk"):
         job.take_snapshot()
     assert job.store.size == 0

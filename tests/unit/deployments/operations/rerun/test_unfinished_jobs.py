@@ -132,6 +132,28 @@ def test_new_version_of_an_ended_job_can_wait_in_the_queue(scene: Scene) -> None
     assert scene.row.queue_wanted
 
 
+@pytest.mark.parametrize("fields", [{}, {"fresh_results": True}])
+def test_no_start_deletes_held_results_unless_it_is_forced(scene: Scene, fields: dict[str, bool]) -> None:
+    run_job(scene, "failing", **fields)
+    Allocation.objects.update(held_bytes=1)
+    refusals = [
+        scene.refusal("start", ID=scene.key, Resume=False),
+        scene.refusal("/dms/node/allocation/restart", ID=scene.key, All=True),
+        scene.refusal("update", EnsembleID=scene.key, Ensemble=render_job("failing", **fields)),
+    ]
+    assert {refusal.code for refusal in refusals} == {"deletes_data"} and not has_begun_empty(scene)
+    assert scene.ask("start", ID=scene.key, Resume=False, Force=True)["Started"]
+
+
+def test_page_asks_before_a_start_deletes_held_results(scene: Scene) -> None:
+    run_job(scene, "failing")
+    Allocation.objects.update(held_bytes=1)
+    question = post_page(scene, "start/", resume="no").content.decode()
+    assert 'name="force"' in question and 'name="resume" value="no"' in question and scene.row.completed_at
+    assert post_page(scene, "start/", resume="no", force="1").status_code == 302
+    assert scene.row.completed_at is None
+
+
 @pytest.mark.parametrize(("held_bytes", "attempts"), [(0, 2), (1, 1)])
 def test_retry_continues_but_never_replaces_the_only_complete_results(
     scene: Scene, held_bytes: int, attempts: int
