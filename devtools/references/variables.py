@@ -91,7 +91,7 @@ GROUPS: dict[str, list[Variable]] = {
         ),
         V(
             "DMS_BROKER_LISTEN",
-            "The `ADDRESS:PORT` of the site's own Redis, which then gets a password.",
+            "The `ADDRESS:PORT` at which the site's own Redis accepts TLS, once a worker node is invited.",
             "a private socket",
         ),
         V("DMS_WORKER_DATABASE_URL", "The database URL that worker nodes use.", "`DATABASE_URL`"),
