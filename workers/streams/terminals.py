@@ -100,7 +100,7 @@ class AllocationTerminals:
                 volume.node, partial(set_volume_folder_aside, settings.DMS_HOME.root), volume.owner
             )
         folder = get_volume_folder(settings.DMS_HOME.root, volume.folder, volume.name)
-        if command.files in READING:
+        if command.files in {*READING, "download"}:
             command = replace(command, withheld=list_volume_secret_paths(volume))
         start = (
             partial(start_volume_endpoint, volume)

@@ -16,7 +16,7 @@ from dmsweb.client.retry import retry_while_unreachable
 from dmsweb.client.session import SiteSession
 from dmsweb.client.volumes.lookup import build_volume_selector, find_volume, get_or_create_volume
 from dmsweb.client.volumes.selection import decode_path, describe_broken_links, read_exclusions
-from workers.storage.browse.tree import FileOperationError
+from workers.storage.browse.tree import WITHHELD, FileOperationError, format_file_name
 from workers.storage.transfer.dry_run import DryRun
 from workers.storage.transfer.endpoint import TransferEndpoint
 from workers.storage.transfer.exclusions import Exclusions
@@ -79,7 +79,14 @@ def sync_volume(
     """Run one pass, which goes on after a broken connection. Raises Refusal."""
     folder, uploads = endpoints.folder, endpoints.uploads
     exclusions = read_exclusions(
-        session.output, folder, exclude, uploads=uploads, delete=delete, no_ignore=no_ignore, include=include
+        session.output,
+        folder,
+        exclude,
+        uploads=uploads,
+        delete=delete,
+        no_ignore=no_ignore,
+        include=include,
+        home=session.home,
     )
     options = SyncOptions(
         delete=delete, overwrite=overwrite, owner=owner, checksum=checksum, exclusions=exclusions
@@ -102,6 +109,8 @@ def sync_volume(
         raise Refusal(error.code, str(error)) from None
     except OSError as error:
         raise Refusal("sync_failed", f"{os.fsdecode(error.filename or folder)}: {error.strerror}") from None
+    for path in sorted(run.secrets):
+        session.output.log(f"{format_file_name(decode_path(path))} {WITHHELD}")
     # The links of a download can only be followed once they are here.
     links = run.links if uploads or not dry_run else []
     return SyncResult(

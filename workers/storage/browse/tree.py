@@ -154,6 +154,11 @@ class Tree:
                 if entry.status and entry.kind == "file":
                     self._withheld.add((entry.status.st_dev, entry.status.st_ino))
 
+    @property
+    def withheld_inodes(self) -> frozenset[tuple[int, int]]:
+        """The device and the inode of each secret."""
+        return frozenset(self._withheld)
+
     def is_withheld(self, place: FolderEntry) -> bool:
         """Say whether a place is a secret."""
         return place.status is not None and (place.status.st_dev, place.status.st_ino) in self._withheld

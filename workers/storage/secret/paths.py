@@ -3,9 +3,12 @@
 from collections.abc import Iterable
 from pathlib import PurePosixPath
 
+from django.db.models import Q
+
 from deployments.models import Allocation
-from deployments.spec.ensemble.model import AllocationSpec
+from deployments.spec.ensemble.model import AllocationSpec, AllocationType
 from deployments.spec.ensemble.workload.files import SECRETS_FOLDER
+from deployments.storage.volume.selectors import map_mounting_allocations
 from node.models import Volume
 from workers.executors.docker.rules.container import WRAPPER
 
@@ -27,14 +30,16 @@ def is_secret_path(path: PurePosixPath, secret_paths: Iterable[str]) -> bool:
 
 
 def list_volume_secret_paths(volume: Volume) -> tuple[str, ...]:
-    """Return the secrets that the volume's last user got below its mount point, as paths in the volume."""
-    allocation = Allocation.objects.filter(pk=volume.last_allocation).first()
-    if allocation is None:
-        return ()
-    spec = allocation.parsed_spec
+    """Return the secrets that the volume's users got below its mount point, as paths in the volume.
+
+    A one-off command or a reader may have mounted it since a service has left its secret there.
+    """
+    services = Q(node=volume.node_id, owner=volume.owner_id or 0, current=True, type=AllocationType.SERVICE)
+    keys = [volume.last_allocation, *map_mounting_allocations([volume])[volume.pk]]
     return tuple(
         str(PurePosixPath("/", mount.subpath, path.relative_to(mount.mount_destination)))
-        for mount in spec.volumes
-        for path in map(PurePosixPath, list_secret_paths(spec))
+        for allocation in Allocation.objects.filter(services | Q(pk__in=keys))
+        for mount in allocation.parsed_spec.volumes
+        for path in map(PurePosixPath, list_secret_paths(allocation.parsed_spec))
         if mount.src == volume.name and path.is_relative_to(mount.mount_destination)
     )

@@ -7,7 +7,7 @@ import errno
 import os
 import stat
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final, NamedTuple
 lazy import fcntl
@@ -15,6 +15,7 @@ lazy import fcntl
 from workers.storage.browse.tree import FOLDER, MODE_BITS, PIN, FileOperationError, format_file_name
 
 # Files are compared and sent in pieces, and of a piece only the blocks that differ. A block is a database's page.
+SECRET: Final = "secret"  # noqa: S105
 PIECE_BYTES: Final = 1 << 20
 BLOCK_BYTES: Final = 8 << 10
 SUM_BYTES: Final = 16
@@ -29,8 +30,9 @@ GONE: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 class VolumeEntry(NamedTuple):
     """A name in a volume; the empty path is the volume itself.
 
-    `kind` is one of KINDS, `hard` for a further name of the file `to`, or `other`. `stamp` changes with the content of
-    a file, for certain if the file is `settled`. `spans` are the ranges of pieces in which a sparse file has data.
+    `kind` is one of KINDS, `hard` for a further name of the file `to`, or `other`, whose `to` may be SECRET.
+    `stamp` changes with the content of a file, for certain if the file is `settled`. `spans` are
+    the ranges of pieces in which a sparse file has data.
     """
 
     path: str
@@ -165,9 +167,16 @@ def walk_volume(
 
 
 def list_volume_entries(
-    root: int, alive: Callable[[], None], settled_ns: int = 0, enters: Callable[[str], bool] | None = None
+    root: int,
+    alive: Callable[[], None],
+    settled_ns: int = 0,
+    enters: Callable[[str], bool] | None = None,
+    secrets: Container[tuple[int, int]] = (),
 ) -> Iterator[VolumeEntry]:
-    """Yield the entries of a volume. A file is settled if its last change was before `settled_ns`."""
+    """Yield the entries of a volume. A file is settled if its last change was before `settled_ns`.
+
+    `secrets` has the devices and inodes of the files that nobody may read.
+    """
     first: dict[int, str] = {}
     yield VolumeEntry(*_build_base_fields("", os.fstat(root)))
     for path, folder, name, status in walk_volume(root, alive, enters=enters):
@@ -177,6 +186,8 @@ def list_volume_entries(
                 yield VolumeEntry(
                     *_build_base_fields(path, status), to=os.readlink(name, dir_fd=folder).decode("latin-1")
                 )
+            elif secrets and (status.st_dev, status.st_ino) in secrets:
+                yield VolumeEntry(*_build_base_fields(path, status), to=SECRET)._replace(kind="other")
             elif is_file and status.st_nlink > 1 and first.setdefault(status.st_ino, path) != path:
                 yield VolumeEntry(*_build_base_fields(path, status), to=first[status.st_ino])._replace(
                     kind="hard"

@@ -4,7 +4,7 @@ Like `workers.storage.browse.program` it uses only the standard library, and may
 argument is a JSON document. The `act` is send or receive, and `root` is the volume; download and upload do the same
 with the folder in `words`. A receiver has `room` and `counted`, as `writer.GrowthBudget` explains, and may have the
 volume that it replaces as its `base`. `seed` is the hash of the record of the files with which the volume began. With
-`record` in place of `root`, the program works on that record.
+`record` in place of `root`, the program works on that record. The files in `withheld` are listed, but never read.
 
 A request is a list: the name of a method below, and its arguments. An answer is {"is": ..} or {"error": ..}.
 """
@@ -19,14 +19,14 @@ import posixpath
 import stat
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 from workers.storage.browse.space import Space, open_space
-from workers.storage.browse.tree import FOLDER, NS, FileOperationError, Tree, sync_file_system
+from workers.storage.browse.tree import FOLDER, NS, WITHHELD, FileOperationError, Tree, sync_file_system
 from workers.storage.transfer.content import (
     compute_block_checksums,
     compute_checksums_length,
@@ -45,6 +45,7 @@ from workers.storage.transfer.listing import (
     PIECE_BYTES,
     VolumeEntry,
     compute_change_stamp,
+    format_volume_path,
     list_data_ranges,
     list_volume_entries,
     open_regular_file,
@@ -84,8 +85,10 @@ class FrameWriter:
 class VolumeHandler:
     """The work on the volume that both ends share."""
 
-    def __init__(self, root: int, alive: Callable[[], None]) -> None:
-        self._root, self._alive = root, alive
+    def __init__(
+        self, root: int, alive: Callable[[], None], secrets: Container[tuple[int, int]] = ()
+    ) -> None:
+        self._root, self._alive, self._secrets = root, alive, secrets
         self.enters: Callable[[str], bool] | None = None  # chooses the folders whose content is listed
         self._entries: Iterator[VolumeEntry] = iter(())
         self._listing_hash = hashlib.sha256()
@@ -97,7 +100,7 @@ class VolumeHandler:
             # A write to a mapped page changes the stamp only if the page was clean.
             self.flush(b"")
         self._entries, self._listing_hash = (
-            list_volume_entries(self._root, self._alive, settled_ns, self.enters),
+            list_volume_entries(self._root, self._alive, settled_ns, self.enters, self._secrets),
             hashlib.sha256(),
         )
         return None, b""
@@ -127,7 +130,7 @@ class VolumeHandler:
     def again(self, _: bytes) -> Frame:
         """Return whether the volume is still as it was listed, and a hash of its names, links and sizes."""
         state, shape = hashlib.sha256(), hashlib.sha256()
-        for entry in list_volume_entries(self._root, self._alive):
+        for entry in list_volume_entries(self._root, self._alive, secrets=self._secrets):
             state.update(_encode_state(entry))
             if entry.kind != "other":
                 shape.update(ascii((entry.path, entry.kind, entry.size, entry.to)).encode())
@@ -164,6 +167,8 @@ class VolumeHandler:
         folder = open_subfolder(self._root, above)
         try:
             with open_regular_file(folder, name) as handle:
+                if self._secrets and ((status := os.fstat(handle)).st_dev, status.st_ino) in self._secrets:
+                    raise FileOperationError("withheld", f"{format_volume_path(path)} {WITHHELD}")
                 yield handle
         finally:
             os.close(folder)
@@ -301,10 +306,13 @@ def _build_methods(
         record = SeedRecord(Path(document["record"]))
         return {"recall": record.recall} if action == "send" else {"note": record.note}
     root = whole = os.open(document["root"], FOLDER)
+    tree = Tree(whole)
+    for secret in document.get("withheld", ()):
+        tree.withhold(secret)
     if action in ("upload", "download"):
-        root = _open_folder(Tree(whole), document["words"][0], create=action == "upload")
+        root = _open_folder(tree, document["words"][0], create=action == "upload")
     if action in ("send", "download"):
-        return map_endpoint_methods(Sender(root, out.keep_alive))
+        return map_endpoint_methods(Sender(root, out.keep_alive, tree.withheld_inodes))
     left, reason = document["room"]
     budget = GrowthBudget(
         left, reason, document["counted"], partial(measure_copy_bytes, whole, out.keep_alive), space

@@ -11,7 +11,7 @@ from workers.storage.browse.tree import FileOperationError
 from workers.storage.transfer.endpoint import EndpointGreeting, TransferEndpoint
 from workers.storage.transfer.equality import SizeAndTimeCheck
 from workers.storage.transfer.exclusions import NO_EXCLUSIONS, Exclusions
-from workers.storage.transfer.listing import PIECE_BYTES, VolumeEntry, format_volume_path
+from workers.storage.transfer.listing import PIECE_BYTES, SECRET, VolumeEntry, format_volume_path
 from workers.storage.transfer.passes import BATCH_BYTES, EntryPair, PassStats, TransferPass, list_pieces
 from workers.storage.transfer.program import Receiver, Sender, map_endpoint_methods
 from workers.storage.transfer.writer import GrowthBudget
@@ -72,6 +72,7 @@ class SyncPass(TransferPass):
         self.deleted = 0
         self.newer: list[str] = []
         self.links: list[VolumeEntry] = []
+        self.secrets: set[str] = set()
         self._created_path = ""
         self._await_batch: Callable[[], object] = _do_nothing
 
@@ -112,13 +113,18 @@ class SyncPass(TransferPass):
             yield page
 
     def _list_source(self) -> Iterator[VolumeEntry]:
-        return self._exclusions.filter_source(super()._list_source())
+        for entry in self._exclusions.filter_source(super()._list_source()):
+            if (entry.kind, entry.to) == ("other", SECRET):
+                self.secrets.add(entry.path)
+            else:
+                yield entry
 
     def _list_pairs(self) -> Iterator[EntryPair]:
         top = None
         for source_entry, target_entry in self._exclusions.filter_deletions(super()._list_pairs()):
             if source_entry is None:
-                if self._delete:
+                # The file in the place of a secret is probably its original.
+                if self._delete and target_entry and target_entry.path not in self.secrets:
                     self.deleted += 1
                     yield None, target_entry
             elif top is None:

@@ -91,6 +91,26 @@ def test_a_copy_keeps_owners_modes_times_links_odd_names_and_holes(pair: Pair) -
     assert tally.sent_bytes < 3 * MIB + 2 * BLOCK_BYTES and tally.read_bytes < 5 * MIB
 
 
+def test_sync_returns_no_secret_and_keeps_its_original(pair: Pair) -> None:
+    for path in (pair.source / "token", pair.source / "data"):
+        path.write_text("mounted")
+    (pair.source / "twin").hardlink_to(pair.source / "token")
+    (pair.target / "token").write_text("original")
+    pair.told["withheld"] = ["/token"]
+    with ExitStack() as stack:
+        source = stack.enter_context(pair.end("send"))
+        stack.callback(os.close, folder := os.open(pair.target, os.O_RDONLY))
+        run = SyncPass(source, LocalEndpoint(folder, sends=False), lambda sent: None, delete=True, owner=None)
+        assert not run.run(last=True, flush=False).left_out
+        assert run.secrets == {"token", "twin"}
+        with pytest.raises(FileOperationError, match="is a secret"):
+            source.call(list[Any], "read", [["twin", 0, 7, False]])
+    assert {path.name: path.read_text() for path in pair.target.iterdir()} == {
+        "token": "original",
+        "data": "mounted",
+    }
+
+
 def test_sockets_and_setuid_bits_are_left_out_and_named(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(pair.source)
     with socket.socket(socket.AF_UNIX) as listener:

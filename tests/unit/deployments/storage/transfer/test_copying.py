@@ -1,5 +1,7 @@
 """Copies on one real disk, from the behavior to the volume: what refuses them, what waits, and what is left."""
 
+import json
+from contextlib import closing
 from datetime import timedelta
 from itertools import product
 
@@ -12,9 +14,10 @@ from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import AuditEntry, Identity
 from capabilities.services import ensure_peer_identity, ensure_user_identity, grant_capabilities
 from deployments.access.worker_interfaces import ExecCommand, OpenFailedError
-from deployments.models import Transfer
+from deployments.models import Allocation, Transfer
 from deployments.placement.quota.services import set_quota
 from deployments.rules.states import TransferState
+from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.formats.bundle import MANAGED_VOLUMES
 from deployments.storage.transfer.incoming import prune_incoming_copies
 from deployments.storage.transfer.services import delete_transfer_source, start_transfer
@@ -25,6 +28,8 @@ from node.volume.services import sum_settled_volume_bytes
 from tests.support.deployments import factories
 from tests.support.deployments.volume_copies import VolumeSite, get_refusal, place
 from tests.support.trees import MIB, describe_folder, fill_folder
+from workers.storage.browse.tree import FileOperationError
+from workers.storage.transfer.endpoint import TransferEndpoint
 from workers.storage.transfer.services import (
     delete_ended_transfer_caches,
     drive_transfer,
@@ -189,6 +194,25 @@ def test_provider_lists_a_copy_only_when_complete_and_ignores_late_requests(
     with pytest.raises(OpenFailedError, match="receives no copy"):
         AllocationTerminals().open_volume(Volume.objects.get().pk, ExecCommand(files="receive", argv=("/",)))
     get_refusal("volume_exists", place, messages.RECEIVE, site, **asked | {"Key": "1" * 32})
+
+
+def test_sync_gets_no_secret_that_a_service_has_left_in_its_volume(place: VolumeSite) -> None:
+    volume = place.volume("data")
+    service = factories.make_allocation(
+        "service", volumes=[{"type": "local", "src": "data", "mount_destination": "/d"}]
+    )
+    secret = {"path": "/d/token", "content": "made-up", "confidential": True}
+    service |= {"executor": "docker", "execution": {"type": "docker", "image": "base", "files": [secret]}}
+    writer = place.mounting("data")
+    ensemble = parse_ensemble(json.dumps(factories.make_ensemble({"db": service}))).require_ensemble()
+    Allocation.objects.filter(pk=writer.pk).update(spec=ensemble.allocations["db"].document())
+    (place.folder("data") / "token").write_text("made-up")
+    download = ExecCommand(files="download", argv=("/",))
+    with closing(AllocationTerminals().open_volume(volume.pk, download)) as terminal:
+        source = TransferEndpoint(terminal, "data", lambda: None)
+        source.read_greeting()
+        with pytest.raises(FileOperationError, match="is a secret"):
+            source.call(list[object], "read", [["token", 0, 7, False]])
 
 
 def test_nobody_uploads_into_a_volume_that_the_site_fills(place: VolumeSite) -> None:
