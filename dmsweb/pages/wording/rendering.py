@@ -70,7 +70,11 @@ def _render_code_spans(text: str) -> SafeString:
 def _format_command_label(command: HintCommand) -> str:
     if command.page is None:
         return command.text
-    return f"the page {command.page.label}" if command.elsewhere else command.page.label
+    return f"{_introduce_page(command)}{command.page.label}"
+
+
+def _introduce_page(command: HintCommand) -> str:
+    return f"the {command.page.kind} " if command.page and (command.elsewhere or command.in_clause) else ""
 
 
 def _render_command_link(command: HintCommand, may: PermissionCheck) -> str:
@@ -82,6 +86,6 @@ def _render_command_link(command: HintCommand, may: PermissionCheck) -> str:
     deployment = command.deployment if page.of_deployment else ""
     route = "deployments" if page.of_deployment and not deployment else page.route
     if (needs := NEEDS.get(route)) and not may(needs, deployment):
-        return f"{page.label} (not open to you)"
+        return f"{_format_command_label(command)} (not open to you)"
     address = reverse(route, args=[deployment] if deployment else [])
-    return format_html('<a href="{}">{}</a>', address, page.label)
+    return format_html('{}<a href="{}">{}</a>', _introduce_page(command), address, page.label)

@@ -4,9 +4,9 @@ A hint is written once, for the command line. A command that no page can replace
 """
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, Literal
 
 from dmsweb.cli.help.table import strip_noun
 from node.pages.rules.states import ACTIONS
@@ -19,24 +19,29 @@ class CommandPage:
     label: str
     route: str
     of_deployment: bool = False
+    kind: Literal["page", "button"] = "page"
 
 
 @dataclass(frozen=True, slots=True)
 class HintCommand:
-    """A command in a hint. `page` is None if it needs a terminal. `elsewhere`: it is meant for another site."""
+    """A command in a hint. `page` is None if it needs a terminal. `elsewhere`: it is meant for another site.
+
+    `in_clause`: it is the subject or an object of the sentence, where a page's bare name would read as a word.
+    """
 
     text: str
     page: CommandPage | None
     deployment: str = ""
     elsewhere: bool = False
+    in_clause: bool = False
 
 
 def _map_commands(page: CommandPage | None, *commands: str) -> dict[str, CommandPage | None]:
     return dict.fromkeys(commands, page)
 
 
-def _build_button_page(action: str, route: str = "deployment") -> CommandPage:
-    return CommandPage(ACTIONS[action].word, route, of_deployment=True)
+def _build_button(label: str, route: str = "deployment") -> CommandPage:
+    return CommandPage(label, route, of_deployment=True, kind="button")
 
 
 # The longest beginning of a command decides. The keys have a noun only if the command needs it.
@@ -47,22 +52,22 @@ PAGES: Final[Mapping[str, CommandPage | None]] = {
     "ssh": None,
     "cp": None,  # not everybody who sees a deployment may open its files
     "history": CommandPage("Versions", "deployment-versions", of_deployment=True),
-    "cancel": CommandPage("Cancel the update", "deployment", of_deployment=True),
+    "cancel": _build_button("Cancel the update"),
     "backups": CommandPage("Backups", "backups"),
     "compare": None,  # hints name its options
     "restore": None,
     "rollback": None,  # hints name its options, which no page has
-    "promote": CommandPage("Promote", "deployment", of_deployment=True),
+    "promote": _build_button("Promote"),
     "hook": CommandPage("Hook", "deployment-settings", of_deployment=True),
     "publish": CommandPage("Publish", "deployment-settings", of_deployment=True),
     **_map_commands(
         CommandPage("Network", "deployment-network", of_deployment=True), "subnet", "connect", "disconnect"
     ),
-    "start": _build_button_page("start"),
-    **_map_commands(_build_button_page("change", "deployment-change"), "apply", "resize"),
-    "move": _build_button_page("move", "deployment-move"),
-    "stop": _build_button_page("stop"),
-    "delete": _build_button_page("delete"),
+    "start": _build_button(ACTIONS["start"].word),
+    **_map_commands(_build_button(ACTIONS["change"].word, "deployment-change"), "apply", "resize"),
+    "move": _build_button(ACTIONS["move"].word, "deployment-move"),
+    "stop": _build_button(ACTIONS["stop"].word),
+    "delete": _build_button(ACTIONS["delete"].word),
     **_map_commands(CommandPage("New deployment", "deployment-new"), "deploy", "plan", "validate"),
     **_map_commands(
         CommandPage("Deployments", "deployments"),
@@ -88,6 +93,7 @@ PAGES: Final[Mapping[str, CommandPage | None]] = {
         "drain",
         "allow",
         "invite --worker",
+        "invite --host",
     ),
     **_map_commands(CommandPage("Machines", "nodes"), "preferences", "capability", "benchmark", "firewall"),
     **_map_commands(CommandPage("Sites", "peers"), "invite", "join", "peers"),
@@ -136,19 +142,29 @@ _OPTIONS: Final = (
     (re.compile(r"to run: (?=(?:\./)?dms (?:machines )?allow\b)"), "to allow it on "),
     (re.compile(r"offers half of (its cores and memory); --cpu, [^;]* amounts"), r"lets you offer \1"),
 )
-# A command ends where the sentence goes on.
-_GOES_ON: Final = (
-    "and|or|at|on|in|there|here|shows|lists|says?|tells|prints|starts|ends|deletes|copies|creates|makes|changes|"
-    "deploys|runs|keeps|leaves|offers|lets|takes?|wrote|gives|sets|allows"
+# A hint that names one of these options is about that option, and the page alone would do something else.
+_TERMINAL_OPTIONS: Final = frozenset({"--no-resume", "--stop", "--replace", "--help", "-f"})
+# A page does these things itself.
+_PAGE_VERBS: Final = "shows|lists|says?|tells|prints|has|asks|lets"
+# On a page, the reader does these.
+_READER_VERBS: Final = (
+    "starts|ends|stops|deletes|removes|frees|copies|creates|adds|makes|changes|deploys|submits|runs|keeps|leaves|"
+    "offers|takes|gives|sets|allows"
 )
-_WORD: Final = r"""(?:'[^']*'|"[^"]*"|[^\s,;()`]*[^\s,;()`.:])"""
+# A command ends where the sentence goes on.
+_GOES_ON: Final = f"and|or|at|on|in|there|here|while|take|wrote|does|{_PAGE_VERBS}|{_READER_VERBS}"
+_VERB_AFTER: Final = re.compile(
+    rf"((?: here| there| at th(?:at|e other) site)? )(?:({_READER_VERBS})|{_PAGE_VERBS}|does)\b"
+)
+_WORD: Final = r"""(?:'[^']*'|"[^"]*"|[A-Z]+\.\.\.|[^\s,;()`]*[^\s,;()`.:])"""
 _COMMAND: Final = re.compile(
     rf"(`)?(?<![\w/.-])(?:\./)?dms((?: (?!(?:{_GOES_ON})(?!\.?[\w-])){_WORD})+)(?(1)`)"
 )
 _ID: Final = re.compile(r"[0-9a-f]{8,64}")
 _ELSEWHERE_BEFORE: Final = re.compile(r"(?:\bthere|(?:^|, )at [^:]+): $|to allow it on $")
 # The hint says that no page can do this, for example because a person has to unlock a key.
-_BY_HAND_BEFORE: Final = "on the machine itself: "
+_BY_HAND_BEFORE: Final = re.compile(r"on the machine itself: $|\bpage\b[^.;:]* or with $")
+_BY_HAND_AFTER: Final = re.compile(r", in the folder | take the folder ")
 _ELSEWHERE_AFTER: Final = re.compile(r" (?:there|at th(?:at|e other) site)\b")
 
 
@@ -162,13 +178,38 @@ def split_hint_commands(hint: str) -> Iterator[str | HintCommand]:
         command = next((command for size in (2, 1) if (command := " ".join(arguments[:size])) in PAGES), None)
         if command is None and not match[0].lstrip("`").startswith("./"):
             continue  # an installed site calls its command `dms`, which is also a word
-        before = hint[position : match.start()]
-        yield before
+        before, position = hint[position : match.start()], match.end()
+        page = PAGES[command] if command else None
+        if (
+            page is None
+            or not _TERMINAL_OPTIONS.isdisjoint(arguments)
+            or _BY_HAND_BEFORE.search(before)
+            or _BY_HAND_AFTER.match(hint, position)
+        ):
+            yield before
+            yield HintCommand(match[0].strip("`"), None, _find_deployment_id(arguments))
+            continue
+        verb = _VERB_AFTER.match(hint, position)
+        is_elsewhere = _ELSEWHERE_BEFORE.search(before) or _ELSEWHERE_AFTER.match(hint, position)
+        yield _adapt_words_before(before, page)
         yield HintCommand(
             match[0].strip("`"),
-            PAGES[command] if command and not before.endswith(_BY_HAND_BEFORE) else None,
-            deployment=next(filter(_ID.fullmatch, arguments[1:2]), ""),
-            elsewhere=bool(_ELSEWHERE_BEFORE.search(before) or _ELSEWHERE_AFTER.match(hint, match.end())),
+            page,
+            _find_deployment_id(arguments),
+            elsewhere=bool(is_elsewhere) and not page.of_deployment,
+            in_clause=bool(verb or re.search(r"\w $", before)),
         )
-        position = match.end()
+        if verb and verb[2] and page.kind == "page":
+            yield f"{verb[1]}lets you {re.sub('ies$', 'y', verb[2]).removesuffix('s')}"
+            position = verb.end()
     yield hint[position:]
+
+
+def _find_deployment_id(arguments: Sequence[str]) -> str:
+    return next(filter(_ID.fullmatch, arguments[1:2]), "")
+
+
+def _adapt_words_before(text: str, page: CommandPage) -> str:
+    """Fit the words that lead to a command to its page: nobody runs a page, or does something with one."""
+    text = re.sub(r"\brun $|(?<=, or )$", "use ", text)
+    return re.sub(r"\bwith $", "on ", text) if page.kind == "page" else text

@@ -26,15 +26,15 @@ def anything(path: str, deployment: str) -> bool:
     ("hint", "shown"),
     [
         ("stop it first: ./dms stop 0123abcd", 'stop it first: <a href="/deployments/0123abcd/">Stop</a>'),
-        ("./dms start 0123abcd here.main starts it", '<a href="/deployments/0123abcd/">Start</a> starts it'),
+        ("./dms start 0123abcd here.main starts it", 'the button <a href="/deployments/0123abcd/">Start</a> starts it'),
         ("delete volumes (./dms volumes list), or ask", 'delete volumes (<a href="/volumes/">Volumes</a>), or ask'),
         ("ask bob to run: ./dms machines allow host_paths /srv", "ask bob to allow it on the page Machines"),
-        ("`./dms people list` shows the accounts", '<a href="/people/">People</a> shows the accounts'),
+        ("`./dms people list` shows the accounts", 'the page <a href="/people/">People</a> shows the accounts'),
         ("ask bob to run: ./dms allow host_paths /srv", "ask bob to allow it on the page Machines"),
         ("set it: dms secrets set KEY.", 'set it: <a href="/secrets/">Secrets</a>.'),
         ("ask for a new one: ./dms machines invite at that site", "ask for a new one: the page Sites at that site"),
         ("start the site: ./dms up", "start the site: <code>./dms up</code>"),
-        (build_not_onboarded_refusal().hint, '<a href="/nodes/">Machines</a> lets you offer its cores and memory'),
+        (build_not_onboarded_refusal().hint, 'the page <a href="/nodes/">Machines</a> lets you offer its cores and memory'),
         ("deploy with --queue", "deploy with “Wait in the queue”"),
         ("the image dms.local/base:1 of dms itself", "the image dms.local/base:1 of dms itself"),
         ("<b> is no name: ./dms up <i>", "&lt;b&gt; is no name: <code>./dms up &lt;i&gt;</code>"),
@@ -42,6 +42,37 @@ def anything(path: str, deployment: str) -> bool:
 )  # fmt: skip
 def test_a_command_in_a_hint_becomes_a_link(hint: str, shown: str) -> None:
     assert render_hint_html(hint, anything) == shown
+
+
+@pytest.mark.parametrize(
+    ("hint", "shown"),
+    [
+        ("`./dms people add NAME --admin` creates another one", "the page People lets you create another one"),
+        ("./dms machines invite here makes one", "the page Sites here lets you make one"),
+        ("./dms volumes show x copies it", "the page Volumes lets you copy it"),
+        ("./dms delete NAME frees them", "the button Delete frees them"),
+        ("store it with ./dms secrets set", "store it on the page Secrets"),
+        ("then run ./dms start 0123abcd", "then use the button Start"),
+        ("wait, or ./dms deployments move 0123abcd", "wait, or use the button Move"),
+        ("take them there: ./dms deployments move 0123abcd", "take them there: Move"),
+        ("./dms start x --no-resume starts without them", "./dms start x --no-resume starts without them"),
+        ("stop it on its page or with ./dms stop", "stop it on its page or with ./dms stop"),
+    ],
+)  # fmt: skip
+def test_sentence_stays_whole_and_true_around_a_page(hint: str, shown: str) -> None:
+    assert render_hint_text(hint) == shown
+
+
+def test_no_page_swallows_words_of_a_hint() -> None:
+    sentence_words = {"a", "an", "the", "it", "its", "them", "one", "you", "your", "that"}
+    swallowing = [
+        piece.text
+        for path, text in list_user_texts()
+        if path.startswith(SOURCE_PACKAGES[:4])
+        for piece in split_hint_commands(text)
+        if isinstance(piece, HintCommand) and piece.page and sentence_words & set(piece.text.split())
+    ]
+    assert swallowing == []
 
 
 @pytest.mark.django_db
