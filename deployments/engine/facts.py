@@ -38,6 +38,7 @@ from deployments.rules.versions import DesiredAllocation, choose_canaries
 from deployments.spec.ensemble.groups import collect_replica_groups
 from deployments.spec.ensemble.model import AllocationType, UpdateSpec
 from deployments.storage.recovery.rules import Recovery
+from node.machine.rules.resources import Resources
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,6 +100,7 @@ class DeploymentFacts:
     desired: Desired = Desired.RUN
     failure: Statement | None = None  # why it ends as Failed
     series: Series = NO_SERIES
+    largest_offer: Resources | None = None  # loaded once an instance has run out of memory or disk
     version: Mapping[str, DesiredAllocation]  # the allocations of the desired version, by name
     instances: tuple[Instance, ...] = ()  # sorted by start level
     parts: Mapping[str, PartFacts] = field(default_factory=dict)  # by site

@@ -34,12 +34,20 @@ from deployments.lifecycle.version.selectors import (
 )
 from deployments.models import EXPECTED_TO_RUN, Deployment
 from deployments.placement.bids.services.failed_starts import list_failed_starts
+from deployments.placement.bids.services.largest_offer import load_largest_offer
 from deployments.placement.queue.services.queue import explain_lost_permission
 from deployments.remote.lending.pauses import find_evicting_pauses
 from deployments.remote.rules.leases import LOST_TIMEOUT
 from deployments.remote.rules.offline import explain_wait, find_pause_reason
 from deployments.remote.rules.parts import parse_refusal_reasons
-from deployments.rules.failures import ENDED_BY_PROVIDER, GIVEN_BACK, MACHINE_CAUSES, WRITTEN_OFF, Cause
+from deployments.rules.failures import (
+    ENDED_BY_PROVIDER,
+    GIVEN_BACK,
+    MACHINE_CAUSES,
+    OUTGROWN,
+    WRITTEN_OFF,
+    Cause,
+)
 from deployments.rules.progress import parse_progress_kind
 from deployments.rules.states import (
     ALLOCATION_TERMINAL,
@@ -163,6 +171,8 @@ def _build_facts(
         facts = replace(facts, setbacks=ended_rounds)
     if facts.is_single_job and any(instance.cause in START_CAUSES for instance in instances):
         facts = _mark_failed_starts(deployment, facts)
+    if any(instance.cause in OUTGROWN for instance in instances):
+        facts = replace(facts, largest_offer=load_largest_offer(deployment))
     if facts.waking and (sleeper := find_offline_sleeper(deployment)):
         facts = replace(facts, offline_reason=explain_wait(sleeper.instance.node.name, sleeper.absence, now))
     if facts.groups and any(instance.status is AllocationStatus.FAILED for instance in instances):

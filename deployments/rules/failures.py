@@ -1,10 +1,12 @@
 """Explains the failure of an allocation in one line with numbers and a hint."""
 
+import math
 from collections.abc import Mapping
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final
 
 from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Oversize, OversizeScope
 from deployments.rules.limit_hints import (
     DISK,
     NO_SERIES,
@@ -21,6 +23,7 @@ from deployments.rules.reasons import ReasonLine, fill_reason_fields
 from deployments.spec.ensemble.choices import LIMIT
 from deployments.spec.python.frameworks import GPU_CHECK_VARIABLE
 from node.machine.rules.quantities import format_byte_size
+from node.machine.rules.resources import Resources
 from node.pages.rules.formats import format_time_span
 
 if TYPE_CHECKING:
@@ -77,6 +80,8 @@ class Cause(StrEnum):
 CRASHES: Final = frozenset(
     {Cause.EXIT_CODE, Cause.EXITED, Cause.OOM_KILLED, Cause.DISK_LIMIT, Cause.PIDS_LIMIT, Cause.UNHEALTHY}
 )
+# The ends that a higher limit prevents, if a machine is large enough.
+OUTGROWN: Final = frozenset({Cause.OOM_KILLED, Cause.DISK_LIMIT})
 # The ends that a missing right can cause. A service that never gets ready is stopped at its deadline.
 _ENDS_FOR_RIGHTS: Final = frozenset(
     {Cause.EXIT_CODE, Cause.EXITED, Cause.START_FAILED, Cause.UNHEALTHY, Cause.STOPPED}
@@ -255,6 +260,7 @@ def build_failure_reason(
     resources: ResourceSpec | None = None,
     instance: str = "",
     series: Series = NO_SERIES,
+    largest_offer: Resources | None = None,
 ) -> ReasonLine:
     """Return the failure of an allocation as a reason in which every member has a value.
 
@@ -263,8 +269,12 @@ def build_failure_reason(
     needed, hint = CAUSES.get(cause, DEFAULT_EXPLANATION)
     names = {"deployment": deployment[:8], "subject": instance or subject, "name": subject.rpartition(".")[2]}
     hint = hint.format(**names, start=format_start_command(deployment, series))
-    if subject == SINGLE_TASK and resources and cause in (Cause.OOM_KILLED, Cause.DISK_LIMIT):
-        hint = _build_size_hint(cause, resources, deployment, series)
+    max_bytes = _find_max_bytes(cause, largest_offer)
+    oversize = _find_oversize(cause, resources, max_bytes) if resources and cause in OUTGROWN else None
+    if oversize:
+        hint = oversize.advice
+    elif subject == SINGLE_TASK and resources and cause in OUTGROWN:
+        hint = _build_size_hint(cause, resources, deployment, series, max_bytes)
     elif (
         cause == Cause.OOM_KILLED
         and resources
@@ -282,6 +292,7 @@ def build_failure_reason(
             "needed": needed,
             "available": _describe_available(cause, exit_code, resources),
             "hint": hint,
+            **(oversize.document() if oversize else {}),
         }
     )
 
@@ -311,19 +322,46 @@ def _find_fixed_limit(cause: str, resources: ResourceSpec) -> int | None:
     return limit if isinstance(limit, int) and limit else None
 
 
-def _build_size_hint(cause: str, resources: ResourceSpec, deployment: str, series: Series) -> str:
+def _find_max_bytes(cause: str, largest_offer: Resources | None) -> float:
+    """Return the most memory or disk that a job can get; infinite if no offer is known."""
+    if largest_offer is None:
+        return math.inf
+    return (largest_offer.ram_bytes if cause == Cause.OOM_KILLED else largest_offer.disk_bytes) or math.inf
+
+
+def _find_oversize(cause: str, resources: ResourceSpec, max_bytes: float) -> Oversize | None:
+    """Return the advice for a workload whose limit no machine can raise, or None."""
+    limit_bytes = _find_fixed_limit(cause, resources)
+    if limit_bytes is None or suggest_size(limit_bytes, max_bytes):
+        return None
+    resource = "memory" if cause == Cause.OOM_KILLED else "disk"
+    return Oversize(
+        OversizeScope.ALL_MACHINES,
+        f"make the program use less {resource}, because no machine is known to offer more than "
+        f"{format_byte_size(int(max_bytes))}; or get a larger offer, and then raise the limit",
+    )
+
+
+def _build_size_hint(
+    cause: str, resources: ResourceSpec, deployment: str, series: Series, max_bytes: float
+) -> str:
     """Return how a job of `run` continues after it has run out of memory or disk."""
     option = RAM if cause == Cause.OOM_KILLED else DISK
     if limit_bytes := _find_fixed_limit(cause, resources):
-        return describe_raising(option, suggest_size(limit_bytes), deployment, series)
+        return describe_raising(option, suggest_size(limit_bytes, max_bytes), deployment, series)
+    ceiling = ""
+    if math.isfinite(max_bytes):
+        ceiling = (
+            f"if it needs more than {format_byte_size(int(max_bytes))}, no known machine fits it; otherwise, "
+        )
     return (
-        f"once more is free there, continue: {format_start_command(deployment, series)}; "
+        f"{ceiling}once more is free there, continue: {format_start_command(deployment, series)}; "
         f"or reserve it, and {describe_raising(option, 'SIZE', deployment, series)}"
     )
 
 
 def _describe_available(cause: str, exit_code: int | None, resources: ResourceSpec | None) -> str:
-    if cause in (Cause.OOM_KILLED, Cause.DISK_LIMIT):
+    if cause in OUTGROWN:
         limit_bytes = _find_fixed_limit(cause, resources) if resources else None
         return f"a limit of {format_byte_size(limit_bytes)}" if limit_bytes else "its limit"
     return f"exit code {exit_code}" if exit_code is not None else describe_cause(cause) or "failed"

@@ -8,6 +8,7 @@ from capabilities.rules.product import DMS
 
 # `run`, the Python API and the form give their only allocation this name, so nobody has written a path to it.
 SINGLE_TASK: Final = "here.main"
+MIB: Final = 1 << 20
 RAM, DISK, TIME = "--ram", "--disk", "--max-runtime"
 _RESOURCE_NAMES: Final = {RAM: "memory", DISK: "disk", TIME: "time"}
 # `run` has no time limit of its own.
@@ -25,10 +26,15 @@ class Series:
 NO_SERIES: Final = Series()
 
 
-def suggest_size(limit_bytes: int) -> str:
-    """Return twice a limit as the value of an option."""
-    mebibytes = math.ceil(2 * limit_bytes / (1 << 20))
-    return f"{math.ceil(mebibytes / 1024)}GiB" if mebibytes >= 1024 else f"{mebibytes}MiB"
+def suggest_size(limit_bytes: int, max_bytes: float = math.inf) -> str:
+    """Return twice a limit as the value of an option, but at most `max_bytes`. Empty if that is no increase."""
+    mebibytes = math.ceil(2 * limit_bytes / MIB)
+    if mebibytes >= 1024:
+        mebibytes = math.ceil(mebibytes / 1024) * 1024
+    mebibytes = int(min(mebibytes, max_bytes / MIB))
+    if mebibytes * MIB <= limit_bytes:
+        return ""
+    return f"{mebibytes}MiB" if mebibytes % 1024 else f"{mebibytes // 1024}GiB"
 
 
 def suggest_duration(limit_s: float) -> str:

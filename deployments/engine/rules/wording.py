@@ -128,6 +128,7 @@ def build_failure_reasons(facts: DeploymentFacts, instances: Iterable[Instance])
             instance=to_instance_id(instance.key).partition("_")[2] if facts.update else "",
             resources=wanted.spec.resources if (wanted := facts.version.get(instance.name)) else None,
             series=facts.series,
+            largest_offer=facts.largest_offer,
         )
         for instance in instances
     )

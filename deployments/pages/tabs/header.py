@@ -30,6 +30,7 @@ from deployments.pages.detail import DeploymentPage
 from deployments.pages.rules.remedies import CHANGE, LOG, QUEUE, START, choose_remedy, failed_for_capacity
 from deployments.pages.tabs.addresses import INFO, build_deployment_urls, build_permalink
 from deployments.rules import states
+from deployments.rules.reasons import exceeds_all_machines
 from deployments.rules.sharing import Level
 from deployments.selectors import describe_access_denial, load_share_levels
 from deployments.storage.results.copies import find_offline_results
@@ -310,6 +311,8 @@ class DeploymentHeader:
             if self.startable and failed_for_capacity(deployment.reasons):
                 return SuggestedAction(QUEUE, "Wait in the queue", "clock")
             kind, word = choose_remedy(str(reason.get("check", "")) for reason in deployment.reasons)
+            if any(map(exceeds_all_machines, deployment.reasons)):
+                word = ACTIONS["change"].word  # there is no more to give
             if self.changeable:
                 address = self.addresses.reverse_route("deployment-change")
                 offered[CHANGE] = SuggestedAction(CHANGE, word, ACTIONS["change"].icon, address)

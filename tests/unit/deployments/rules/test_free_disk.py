@@ -13,6 +13,7 @@ from deployments.spec.ensemble.model import ResourceSpec
 from dmsweb.cli.help.table import strip_noun
 from dmsweb.pages.wording.rules.commands import HintCommand, split_hint_commands
 from node.machine.rules.quantities import parse_bytes
+from node.machine.rules.resources import Resources
 
 MIB = 1 << 20
 FIXED = ResourceSpec(ram_bytes=256 * MIB, disk_bytes=768 * MIB)
@@ -92,6 +93,33 @@ def test_task_of_an_array_continues_with_retry() -> None:
 @given(st.integers(1, 1 << 44))
 def test_suggested_size_is_a_valid_option_above_the_limit(limit_bytes: int) -> None:
     assert parse_bytes(suggest_size(limit_bytes)) >= 2 * limit_bytes
+
+
+@given(st.integers(1, 1 << 44), st.integers(1, 1 << 44))
+def test_suggested_size_never_exceeds_the_largest_offer(limit_bytes: int, max_bytes: int) -> None:
+    if size := suggest_size(limit_bytes, max_bytes):
+        assert limit_bytes < parse_bytes(size) <= max_bytes
+    else:
+        assert max_bytes < limit_bytes + MIB
+
+
+@pytest.mark.parametrize(
+    ("cause", "resources", "offer_mib", "advice"),
+    [
+        ("oom_killed", FIXED, 300, "--ram 300MiB"),
+        ("disk_limit", FIXED, 1024, "--disk 1GiB"),
+        ("oom_killed", FIXED, 256, "no machine is known to offer more than 256 MiB"),
+        ("oom_killed", ELASTIC, 512, "if it needs more than 512 MiB, no known machine fits it"),
+    ],
+)
+def test_advice_stays_within_the_largest_offer(
+    cause: str, resources: ResourceSpec, offer_mib: int, advice: str
+) -> None:
+    offer = Resources(ram_bytes=offer_mib * MIB, disk_bytes=offer_mib * MIB)
+    reason = build_failure_reason(
+        subject="here.main", peer="pc", deployment="ab", cause=cause, resources=resources, largest_offer=offer
+    )
+    assert advice in reason["hint"]
 
 
 def test_suggested_duration_has_a_readable_unit() -> None:

@@ -14,6 +14,7 @@ from deployments.pages.rules.text_diff import compute_text_difference
 from deployments.rules.events import EventKind
 from deployments.services.timeline import record_timeline_event
 from node.actors import invocation
+from node.models import Onboarding
 from node.outside import OUTSIDE
 from tests.support.web.deployments import end_deployment, start_deployment
 from tests.support.web.html import extract_main, extract_text
@@ -147,6 +148,14 @@ def test_failed_deployment_offers_the_fix_for_its_cause_as_primary_action(people
     row = start_deployment(people)
     end_deployment(row, cause, 1)
     assert primary(people, row) == [remedy]
+
+
+def test_more_memory_is_not_offered_if_no_machine_has_more(people):
+    row = start_deployment(people)
+    Onboarding.objects.update(ram_bytes=row.allocations.get().resources.ram_bytes)
+    end_deployment(row, "oom_killed", 137)
+    assert primary(people, row) == ["Change"]
+    assert "no machine is known to offer more" in people.client("bob").get(f"/deployments/{row.pk}/").text
 
 
 def test_stopped_deployment_offers_start_as_primary_action(people):
