@@ -18,7 +18,7 @@ class DeploymentsConfig(AppConfig):
         from deployments.monitoring.metrics import collect_deployment_metrics
         from deployments.needs.commands import register_watches
         from deployments.placement.consent.services import accept_site
-        from deployments.remote.goodbye.services import advance_deployments_on_site
+        from deployments.remote.goodbye.services import end_work_with_site
         from deployments.remote.services.routing import resolve_allocation_inbox, resolve_ensemble_inbox
         from deployments.storage.results.release import remember_former_addresses
         from node.actors.registry import load_behaviors
@@ -39,7 +39,5 @@ class DeploymentsConfig(AppConfig):
         )
         capacity_freed.connect(on_resources_freed, dispatch_uid="deployments.on_freed")
         agreement_made.connect(accept_site, dispatch_uid="deployments.on_agreement_made")
-        agreement_ended_there.connect(
-            advance_deployments_on_site, dispatch_uid="deployments.on_agreement_ended"
-        )
+        agreement_ended_there.connect(end_work_with_site, dispatch_uid="deployments.on_agreement_ended")
         pre_delete.connect(remember_former_addresses, sender=Peer, dispatch_uid="deployments.on_peer_deleted")

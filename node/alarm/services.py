@@ -77,7 +77,7 @@ def notify_lost_sites(now: datetime, *, with_lost_work: Iterable[str], awaited: 
 
     Other members of a network come and go, and nobody here can bring them back.
     """
-    peers = Peer.objects.filter(blocked_at=None).defer("record", "addresses")
+    peers = Peer.objects.filter(blocked_at=None, agreement_ended_at=None).defer("record", "addresses")
     since = now - timedelta(seconds=HELLOS_MISSED * NUMBERS.peer_hello_s)
     unreachable = [peer for peer in peers if peer.state == "unreachable"]
     agreed, working = (load_peer_agreements(), set(with_lost_work)) if unreachable else ({}, set())

@@ -4,7 +4,7 @@
     agreement_ended_there.send(sender=None, site_did=peer.did)
 
 The first says that a person has joined a site, or that it has used their invitation. It is sent inside the transaction
-that stores the agreement. The second follows the first refusal of a site that has ended the agreement.
+that stores the agreement. The second follows the first news that a site has ended the agreement.
 """
 
 from django.dispatch import Signal

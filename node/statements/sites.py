@@ -54,6 +54,16 @@ class AgreementEnded(Statement):
         return f"ended the agreement with {self.site}"
 
 
+@statement("agreement_ended_there")
+class AgreementEndedThere(Statement):
+    """Another site has ended its agreement with this one."""
+
+    site: str
+
+    def describe(self) -> str:
+        return f"{self.site} has ended the agreement"
+
+
 @statement("pool_member_joined")
 class PoolMemberJoined(Statement):
     """This site has learned of another member of a shared pool."""

@@ -10,7 +10,7 @@ from capabilities.rules.refusal import Refusal
 from node.gossip.messages import GOSSIP_TASK
 from node.gossip.services.exchange import run_gossip_round
 from node.models import Peer
-from node.peers.services import hello, network, outgoing, revocations
+from node.peers.services import endings, hello, network, outgoing, revocations
 from node.peers.services.host import is_p2p_host_up
 from node.wake import NETWORK_QUEUE
 from workers.runtime.pool import PEER_REQUESTS, send_once
@@ -69,6 +69,16 @@ def greet_back(pk: int) -> None:
     """Say hello to one site, and fetch its new revocations."""
     for peer in Peer.objects.filter(pk=pk, blocked_at=None):
         try_with_peer(peer, hello.greet_peer)
+
+
+@shared_task(name=endings.ANNOUNCE_TASK)
+@PEER_REQUESTS()
+def announce_end(did: str, addresses: list[str]) -> None:
+    """Tell a site that this one has ended their agreement."""
+    try:
+        endings.announce_agreement_end(did, addresses)
+    except Refusal as refusal:
+        logger.info("%s learns of the agreement's end at its next hello: %s", did, refusal.detail)
 
 
 @shared_task(name=GOSSIP_TASK)

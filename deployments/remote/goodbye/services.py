@@ -11,12 +11,13 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.billing.cost.services.budgets import compute_budget_share_s
-from deployments.models import Allocation, Deployment, Part
+from deployments.models import Allocation, Deployment, Job, Part
 from deployments.models.deployment import EXPECTED_TO_RUN
 from deployments.remote.goodbye.messages import GoodbyeResponse, RunningWork
 from deployments.remote.rules.offline import resolve_offline_limit_s
 from deployments.remote.services.leases import load_part_lease
 from deployments.remote.services.parts import list_site_machines
+from deployments.remote.services.reports import stop_job_of_ended_site
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.selectors import allocations_visible_to
@@ -94,8 +95,10 @@ def record_goodbye(did: str, now: datetime) -> None:
                 enqueue_on_commit(ADVANCE_TASK, key, queue="orchestrator")
 
 
-def advance_deployments_on_site(*, site_did: str, **_: object) -> None:
-    """Let the engine look at the work on a site. This receives the signal `agreement_ended_there`."""
+def end_work_with_site(*, site_did: str, **_: object) -> None:
+    """Stop a site's work here, and let the engine look at ours there. This receives `agreement_ended_there`."""
+    for job in Job.objects.filter(site=site_did, deployment__status__in=states.UNFINISHED):
+        stop_job_of_ended_site(job)
     parts = Part.objects.filter(site=site_did, state=states.PartState.ALLOCATED)
     for key in parts.values_list("deployment", flat=True):
         enqueue_on_commit(ADVANCE_TASK, key, queue="orchestrator")

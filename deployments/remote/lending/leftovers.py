@@ -27,8 +27,9 @@ LOG_CLEANUP_TASK = "workers.tasks.removal.kept"
 
 
 def is_ended_site(identity: Identity) -> bool:
-    """Say whether this is a site whose agreement has ended. That deletes the peer, and keeps the identity."""
-    return identity.kind == Identity.Kind.PEER and not Peer.objects.filter(did=identity.did).exists()
+    """Say whether this is a site whose agreement has ended. An end here deletes the peer, and one there marks it."""
+    partners = Peer.objects.filter(did=identity.did, agreement_ended_at=None)
+    return identity.kind == Identity.Kind.PEER and not partners.exists()
 
 
 def require_guest_site(name_or_did: str) -> Identity:

@@ -16,10 +16,9 @@ from deployments.storage.files.messages import ReleaseRequest
 from node.actors.rules.handle import Handle
 from node.hosts.selectors import get_leader_node
 from node.models import Peer
-from node.peers.rules.addresses import append_certificate_pin
-from node.peers.rules.multiaddr import is_endpoint_address, is_multiaddr
+from node.peers.services.endings import list_former_addresses
 from node.peers.services.outgoing import enqueue_messages
-from node.peers.services.sending import Destination, build_peer_destination, list_peer_addresses
+from node.peers.services.sending import Destination, build_peer_destination
 from node.wake import enqueue_on_commit, format_node_queue
 
 FREE_RESULTS_TASK: Final = "workers.tasks.removal.free_results"
@@ -64,14 +63,7 @@ def announce_deletion(deployments: Sequence[Deployment]) -> None:
 
 def remember_former_addresses(instance: Peer, **_: Any) -> None:
     """Keep the addresses of a site that is being forgotten, because it may have results of this site's jobs."""
-    addresses = [
-        instance.endpoint_address
-        if is_endpoint_address(address)
-        else append_certificate_pin(address, instance.pin)
-        for address in list_peer_addresses(instance)
-        if not (is_multiaddr(address) or instance.blocked_at)
-    ]
-    Part.objects.filter(site=instance.did).update(former_addresses=addresses)
+    Part.objects.filter(site=instance.did).update(former_addresses=list_former_addresses(instance))
 
 
 def require_results_destination(allocation: Allocation) -> Destination:

@@ -33,6 +33,7 @@ class Kind(StrEnum):
     FIREWALL_DOWN = "firewall_down"
     BACKUP_FAILED = "backup_failed"
     EXPIRING = "expiring"
+    AGREEMENT_ENDED = "agreement_ended"
     CONTRACT = "contract"
     STATEMENT = "statement"
 
@@ -108,6 +109,9 @@ NOTICE_KIND_INFO: Final[Mapping[Kind, NoticeKindInfo]] = {
     ),
     Kind.EXPIRING: NoticeKindInfo(
         "A certificate or grant is about to end", "certificate", Severity.WARNING, operators=True
+    ),
+    Kind.AGREEMENT_ENDED: NoticeKindInfo(
+        "A site has ended its agreement", "world", Severity.WARNING, operators=True
     ),
     Kind.CONTRACT: NoticeKindInfo(
         "A site proposes, accepts or ends a contract", "certificate", Severity.WARNING, operators=True

@@ -12,7 +12,7 @@ from capabilities.rules.times import DAY_S
 from capabilities.token.rules.token_format import TokenDocument, TokenListDocument
 from capabilities.token.rules.tokens import TokenList
 from node.actors.registry import Call, behavior
-from node.actors.rules.message import Message
+from node.actors.rules.message import Empty, Message
 from node.actors.rules.shapes import Shaped
 from node.models import Invitation, Onboarding, Peer
 from node.peers.rules import invitations
@@ -23,6 +23,7 @@ from node.peers.rules.invitations import InvitationLink
 from node.peers.selectors.machines import find_site
 from node.peers.selectors.pools import find_foreign_inviter, list_fellow_members
 from node.peers.services import invitations as joining
+from node.peers.services.endings import ENDED, accept_agreement_end
 from node.peers.services.peers import issue_own_address_record
 from node.peers.services.reachability import check_connections
 from node.selectors import invitations_visible_to, peers_visible_to
@@ -323,3 +324,10 @@ def peers_end(call: Call, request: PeerEndRequest) -> PeerEndResponse:
     return PeerEndResponse(
         did=peer.did, revoked=joining.terminate_agreement(call, peer), invited_by=invited_by
     )
+
+
+@behavior(ENDED, request=Empty, response=Empty, outlasts_agreement=True)
+def receive_agreement_end(call: Call, request: Empty) -> Empty:
+    """Say that the sending site has ended its agreement with this one."""
+    accept_agreement_end(call.invoker.did)
+    return Empty()

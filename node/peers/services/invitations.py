@@ -49,6 +49,7 @@ from node.peers.rules.membership import Membership
 from node.peers.rules.reachability import explain_join_failure
 from node.peers.selectors.pools import find_pool_to_extend
 from node.peers.services import hello, pools
+from node.peers.services.endings import schedule_end_announcement
 from node.peers.services.endpoint import (
     load_endpoint_settings,
     reload_endpoint,
@@ -379,6 +380,7 @@ def terminate_agreement(call: Call, peer: Peer) -> int:
                 anchor.delete()
         record_agreement_end(peer.did)
         record_node_event(call.node, "peer", AgreementEnded(str(peer)), actor=call.invoker.did, peer=peer.did)
+        schedule_end_announcement(peer)
         peer.delete()
         reload_endpoint()
     return len(rows)

@@ -22,6 +22,8 @@ from node.hosts.rules.lease import get_own_leader_term
 from node.hosts.selectors import list_host_urls
 from node.machine.services.hardware import record_node_event
 from node.models import Node, Peer, PeerEvent
+from node.notice.rules.kinds import Kind
+from node.notice.services import notify_operators
 from node.outside import OUTSIDE
 from node.pages.live import publish_live_update
 from node.peers.exclusions import clear_blocked_cache, clear_pool_removal, require_agreement_not_ended
@@ -36,6 +38,7 @@ from node.peers.signals import agreement_ended_there
 from node.selectors import get_site_node
 from node.site.selectors import get_site_address
 from node.statements.sites import (
+    AgreementEndedThere,
     SiteAddressesChanged,
     SiteBlocked,
     SiteCertificateChanged,
@@ -225,11 +228,27 @@ def record_peer_shutdown(peer: Peer, now: datetime) -> None:
 
 
 def record_agreement_state(peer: Peer, *, has_ended: bool) -> None:
-    """Record what the site's answer says: that it has ended the agreement, or that it accepts this site again."""
-    if has_ended != (peer.agreement_ended_at is not None):
-        _update_peer(peer, {"agreement_ended_at": timezone.now() if has_ended else None})
-        if has_ended:
-            agreement_ended_there.send(sender=None, site_did=peer.did)
+    """Record what the site says: that it has ended the agreement, or that it accepts this site again."""
+    if has_ended == (peer.agreement_ended_at is not None):
+        return
+    if not has_ended:
+        _update_peer(peer, {"agreement_ended_at": None})
+        return
+    peer.agreement_ended_at = now = timezone.now()
+    with transaction.atomic():
+        # Several workers may get the news at once.
+        if not Peer.objects.filter(pk=peer.pk, agreement_ended_at=None).update(agreement_ended_at=now):
+            return
+        record_node_event(get_site_node(), "peer", AgreementEndedThere(str(peer)), peer=peer.did)
+        notify_operators(
+            Kind.AGREEMENT_ENDED,
+            key=f"{peer.did}:{now.timestamp()}",
+            title=f"{peer} has ended its agreement with this site",
+            text="Work that one site runs for the other stops. Its files stay here until you clean up after it.",
+            path=f"/peers/{peer.pk}/",
+        )
+        refresh_peer_pages()
+    agreement_ended_there.send(sender=None, site_did=peer.did)
 
 
 def _update_peer(peer: Peer, values: dict[str, object]) -> None:

@@ -41,6 +41,7 @@ from deployments.storage.files.behaviors import allocation_results_version
 from node.actors.registry import Call
 from node.models import Node, PortReservation, Reservation
 from node.peers.exclusions import record_agreement_end
+from node.peers.signals import agreement_ended_there
 from tests.support.deployments import factories
 from tests.support.deployments.factories import parse_or_refuse
 from tests.support.deployments.fake_orchestrator import ID, allocate, commit
@@ -473,6 +474,14 @@ def test_job_of_a_removed_site_is_stopped_without_a_report(node: Node, other: Id
     deployment = Deployment.objects.get()
     assert deployment.status == states.FAILED
     assert deployment.reason == "this site has ended its agreement with orchestrator"
+
+
+def test_job_stops_when_its_site_has_ended_the_agreement(node: Node, other: Identity) -> None:
+    bid(node, other, tree())
+    commit(other, node, tree())
+    allocate(other)
+    agreement_ended_there.send(sender=None, site_did=other.did)
+    assert Deployment.objects.get().stopping
 
 
 def test_ensemble_part_contains_only_its_own_nodes_and_allocations() -> None:

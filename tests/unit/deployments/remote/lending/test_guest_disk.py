@@ -91,6 +91,8 @@ def test_cleanup_requires_a_name_that_matches_exactly_one_ended_site() -> None:
     first = make_guest("lab")
     peer = Peer.objects.create(did=first.did, name="lab", via="hello")
     assert (find_refusal("lab"), find_refusal(factories.make_owner().did)) == ("site_not_ended", "not_found")
+    Peer.objects.update(agreement_ended_at=timezone.now())  # the guest has ended it
+    assert require_ended_site("lab") == first
     peer.delete()
     assert require_ended_site("lab") == first
     make_guest("lab", "did:key:zOther")
