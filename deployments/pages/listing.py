@@ -128,8 +128,12 @@ class DeploymentRow:
         """How many of its allocations run, or have finished once it has ended."""
         if self.deployment.status == Deployment.Status.COMPLETED and not self.deployment.sleeping:
             return f"{self.completed} of {self.allocations} finished"
-        lost = f", {self.lost} lost" if self.lost else ""
-        return f"{self.running} of {self.allocations} running{lost}"
+        if not self.lost:
+            return f"{self.running} of {self.allocations} running"
+        # Work goes on while its site is out of contact.
+        if not self.running:
+            return "may still be running"
+        return f"{self.running} of {self.allocations} running, {self.lost} out of contact"
 
     @property
     def where(self) -> str:

@@ -10,13 +10,14 @@ from dmsweb.accounts import views as people
 from dmsweb.accounts.device.views import device
 from dmsweb.accounts.token import views as token
 from dmsweb.client_package.views import download_client_wheel, show_client_setup
-from dmsweb.pages import audit, caps, search, views
+from dmsweb.pages import audit, caps, search, vanished, views
 from dmsweb.proxy.views import open_name, open_port, publish_port, tls_allowed
 
 urlpatterns = [
     path("", views.overview, name="overview"),
     path("bar/", views.bar_state, name="bar"),
     path("free/", views.home_free, name="home-free"),
+    path("vanished/", vanished.explain_vanished, name="vanished"),
     path("search/", search.search, name="search"),
     path("audit/", audit.audit, name="audit"),
     path("", include("dmsweb.accounts.login.urls")),

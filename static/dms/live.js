@@ -41,12 +41,11 @@ window.addEventListener("pageshow", () => { leaving = false; });
 
 document.addEventListener("input", (event) => { if (event.target.form) event.target.form.dataset.touched = "1"; });
 
-// The subject of the page has been deleted: go to its list, which then says so.
+// The subject of the page is no longer found: go to its list, which then says why.
 function leave(url) {
   const about = document.querySelector("[data-live-gone]");
   if (leaving || !about || addressOf(about) !== url) return;
   leaving = true;
-  sessionStorage.setItem("dms-said", about.dataset.liveGoneSay);
   window.location.assign(about.dataset.liveGone);
 }
 

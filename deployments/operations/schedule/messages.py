@@ -5,6 +5,8 @@ from typing import Annotated, Any
 
 from pydantic import Field
 
+from capabilities.rules.statements import Statement
+from capabilities.statement_columns import load_reason
 from deployments.messages import (
     AGREED_HELP,
     MACHINES_HELP,
@@ -110,6 +112,11 @@ class RunEntry(Message):
     asked_by: str = Field("", alias="AskedBy", description="The person who ran it by hand; empty: the clock.")
     deployment: str = Field("", alias="EnsembleID", description="Its deployment, while that is kept.")
     took_s: float | None = Field(None, alias="Seconds", description="How long it ran, once it has ended.")
+
+    @property
+    def reason_statement(self) -> Statement | None:
+        """The reason, or None if the state needs no explanation."""
+        return load_reason(self.reason_code, self.reason_fields, self.reason)
 
 
 class ScheduleEntry(Message):

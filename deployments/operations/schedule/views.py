@@ -14,7 +14,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.models import Deployment
 from deployments.operations.schedule.behaviors import INFO, LIST, SCHEDULE
 from deployments.operations.schedule.entries import ALL_RUNS, serialize_schedules
-from deployments.operations.schedule.rules import CHOICES, format_times_in_zone
+from deployments.operations.schedule.rules import CHOICES
 from deployments.operations.schedule.selectors import (
     describe_schedule_denial,
     list_schedules,
@@ -70,10 +70,6 @@ def _render_page(request: HttpRequest, pk: str, error: Refusal | None = None) ->
     context = {
         "it": entry,
         "row": row,
-        "next_times": format_times_in_zone(entry.next_times, entry.time_zone),
-        "runs": zip(
-            entry.runs, format_times_in_zone((run.due_at for run in entry.runs), entry.time_zone), strict=True
-        ),
         "can": {
             action: can_invoke(identity, path) and not describe_schedule_denial(identity, row, path)
             for action, path in paths.items()

@@ -23,6 +23,7 @@ from deployments.rules.reasons import ReasonLine, read_oversize
 from deployments.selectors import describe_access_denial, visible_to
 from deployments.statements.groups import format_subjects
 from dmsweb.pages.rules import compute_lifetime_bar_length
+from dmsweb.pages.vanished import build_vanished_url
 from dmsweb.pages.wording.rendering import LONG_ID, render_hint_html, render_hint_text
 from dmsweb.pages.wording.rules.capitals import capitalize_statement, capitalize_unless_name
 from node.actors import invocation
@@ -397,6 +398,7 @@ def amount(of: Any) -> SafeString:
     return format_html('<span title="{}">{}</span>', exact, " · ".join(parts))
 
 
+register.simple_tag(build_vanished_url, name="vanished_url")
 register.filter("allocation_id", to_public_allocation_id)
 register.filter("named", stringfilter(replace_dids_with_names))
 

@@ -134,7 +134,7 @@ OP: /dms/node/benchmark /dms/node/capability/set /dms/node/drain /dms/node/logge
 OP: /dms/node/logger/status /dms/node/metrics/get /dms/node/onboarding/offboard /dms/node/onboarding/onboard
 OP: /dms/node/peers/outgoing /dms/node/peers/outgoing/again /dms/node/peers/outgoing/discard
 OP: /dms/node/status /dms/node/queue/share
-V: /public/callback /public/gossip
+V: /public/callback /public/ended /public/gossip
 OP: /dms/node/peers/check /dms/node/peers/dht /dms/node/peers/score
 OP: /dms/node/peers/list /dms/node/peers/ping /dms/node/peers/self /dms/node/preferences/get
 OP: /dms/node/preferences/set /dms/node/quota/list /dms/node/quota/set
@@ -192,7 +192,7 @@ D: POST:api/v1/transfers/(?P<pk>[/.]+)/cancel/ POST:api/v1/volumes/(?P<pk>[/.]+)
 V: api/v1/volumes/ api/v1/volumes/(?P<pk>[/.]+)/
 V: api/v1/tombstones/ api/v1/tombstones/(?P<pk>[/]+)/ audit/ bar/ free/ deployments/
 V: notices/ notices/bell/ POST:notices/ notices/channels/ POST:notices/channels/
-V: capabilities/ search/
+V: capabilities/ search/ vanished/
 V: peers/messages/ peers/topology/ peers/topology/sites/
 V: peers/<int:pk>/ peers/<int:pk>/rtt/
 V: deployments/new/ jobs/ nodes/ nodes/<uuid:pk>/ nodes/<uuid:pk>/samples/ peers/ teams/

@@ -168,3 +168,9 @@ def test_home_counts_the_failed_work_that_its_link_lists(people):
     home = client.get("/")
     assert home.context["totals"] == {"Failed": 2} and "/deployments/?status=Failed" in home.text
     assert len(client.get("/deployments/?status=Failed").context["listing"].rows) == 2
+
+
+def test_consequences_stand_above_the_list(people):
+    jobs = [people.deploy(status="Failed").pk, people.deploy("charlie").pk]
+    question = people.client("bob").post(DELETE, {"id": jobs}).text
+    assert question.index("logs, results") < question.index('id="left-out"') < question.index('id="targets"')

@@ -9,6 +9,7 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import AuditEntry
 from capabilities.services import grant_capabilities
+from dmsweb.accounts.roles import assign_role
 from dmsweb.accounts.token.services import create_api_token
 from node.machine.services.hardware import record_external_containers
 from node.models import (
@@ -253,3 +254,10 @@ def test_all_capabilities_of_the_node_do_not_suffice_to_invite_a_machine(people,
         bearer = {"authorization": f"Bearer {create_api_token(user, name, capabilities=capabilities)}"}
         answer = Client(headers=bearer).post("/api/v1/dms/node/workers/invite", {}, "application/json")
         assert answer.status_code == status, name
+
+
+@pytest.mark.parametrize(("role", "may_offer"), [("operator", True), ("deployer", False)])
+def test_list_offers_a_machine_to_everybody_who_may_onboard_it(people, role, may_offer):
+    Onboarding.objects.all().delete()
+    assign_role(people.bob, role)
+    assert (">Offer it<" in people.client("bob").get("/nodes/").text) is may_offer

@@ -1,12 +1,17 @@
 """Schedules in the form, the list and the search."""
 
 import json
+from datetime import UTC, datetime
 
 import pytest
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
 from deployments.models import Deployment, Schedule
+from deployments.operations.schedule.rules import DueRun
+from deployments.operations.schedule.runs import create_schedule_runs
+from deployments.rules.states import RunState
+from deployments.statements.schedule_runs import PreviousRunUnfinished
 from tests.support.deployments import factories
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases="__all__")]
@@ -53,3 +58,16 @@ def test_service_page_links_to_its_running_hours(people):
     page = client.post("/deployments/new/", {"source": json.dumps(service)}, follow=True)
     assert "Hours: Mon-Fri 08:00-18:00 (UTC)" in page.content.decode()
     assert "runs in these hours" in client.get(f"/schedules/{Schedule.objects.get().pk}/").content.decode()
+
+
+def test_page_says_why_a_run_was_skipped_and_leaves_the_time_zone_to_the_reader(people):
+    client = people.client("bob")
+    client.post(
+        "/deployments/new/", {"source": json.dumps(TASK), "when": "@daily", "time_zone": "Asia/Tokyo"}
+    )
+    row, due_at = Schedule.objects.get(), datetime(2027, 1, 2, 15, tzinfo=UTC)
+    create_schedule_runs(row, [DueRun(due_at, RunState.SKIPPED, PreviousRunUnfinished())])
+    page = client.get(f"/schedules/{row.pk}/").text
+    assert "The run before it had not ended" in page
+    assert f'<time datetime="{due_at.isoformat()}"' in page
+    assert "JST" not in page

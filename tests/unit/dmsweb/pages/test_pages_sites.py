@@ -5,6 +5,7 @@ import math
 import random
 import re
 import time
+from dataclasses import replace
 from datetime import timedelta
 from html import unescape
 from typing import Any
@@ -350,7 +351,8 @@ def test_allocation_on_a_lost_site_is_never_shown_as_running(spread: SpreadDeplo
     assert words.count("Restart") == 1
     assert "Not answering" in page[page.index("<h1") : page.index("</h1>")]
     (row,) = client.get("/deployments/").context["listing"].rows
-    assert (row.running, row.lost) == (1, 1) and row.where.endswith("1 of 2 running, 1 lost")
+    assert (row.running, row.lost) == (1, 1) and row.where.endswith("1 of 2 running, 1 out of contact")
+    assert replace(row, running=0, lost=2).progress == "may still be running"
     assert "Not answering" in client.get("/deployments/").content.decode()
     # Once it has ended nothing of it is lost any more.
     Part.objects.update(state=Part.State.ENDED)
