@@ -197,6 +197,9 @@ def _has_run_scripts(upgraded_at: datetime) -> bool:
 
 SIGNS: Final[Mapping[str, Sign]] = {
     "scripts": _has_run_scripts,
+    "rejected_locations": partial(_list_matching_deployments, r'"reject": \[\{'),
+    "mlflow": partial(_list_matching_deployments, r"mlflow server .*--allowed-hosts '\*'"),
+    "worker_nodes": lambda at: Node.objects.filter(site="", left_at=None, created_at__lt=at).count() > 1,
     "passkeys": lambda at: Authenticator.objects.filter(type="webauthn", created_at__lt=at).exists(),
     "guest_ports": _list_guests_with_open_ports,
     "guest_images": _list_unoffered_guest_images,

@@ -90,6 +90,22 @@ def test_upgrade_steps_name_the_affected_deployments(home: Home, monkeypatch: py
     )
 
 
+def test_steps_from_0_7_name_rejected_locations_and_an_open_mlflow(home: Home) -> None:
+    command = ["sh", "-c", "exec mlflow server --workers 1 --allowed-hosts '*'"]
+    execution = {"type": "docker", "image": "x", "cmd": command}
+    document = factories.make_ensemble(
+        {"a": factories.make_allocation("service", executor="docker", execution=execution)}
+    )
+    next(iter(document["nodes"].values()))["location"] = {"reject": [{"continent": "EU"}]}
+    shop = Deployment.objects.get()
+    tracker = factories.submit_ensemble(Node.objects.get(), shop.owner, document)
+    upgrade(FIRST_MISSING_MIGRATION["0.7"])
+    assert told(home)[1:] == [
+        f"you have deployments with `location.reject`: {tracker.name}",
+        f"you have deployments of the MLflow template: {tracker.name}",
+    ]
+
+
 def test_the_steps_of_earlier_releases_do_not_apply(home: Home) -> None:
     upgrade(FIRST_MISSING_MIGRATION["0.3"])
     (summary,) = told(home)
