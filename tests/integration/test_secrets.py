@@ -63,7 +63,7 @@ def test_secret_values_reach_only_the_workload(idle: Bed, tmp_path: Path) -> Non
     one.cli("secrets", "delete", "TOKEN")
 
 
-def test_run_prints_command_output_without_masking_secrets(idle: Bed) -> None:
+def test_run_masks_secrets_except_in_redirected_standard_output(idle: Bed) -> None:
     one, two, _ = idle.sites
     one.cli("secrets", "set", "TOKEN", stdin=VALUE)
     command = (
@@ -78,10 +78,10 @@ def test_run_prints_command_output_without_masking_secrets(idle: Bed) -> None:
     )
     try:
         done = one.cli(*command, stdin="data\n")
-        assert (done.stdout, VALUE in done.stderr) == (f"{VALUE}\ndata\n", True)
+        assert (done.stdout, VALUE in done.stderr, "***" in done.stderr) == (f"{VALUE}\ndata\n", False, True)
         one.cli("drain")
         done = one.cli(*command, stdin="data\n")  # on another site
-        assert (done.stdout, VALUE in done.stderr) == (f"{VALUE}\ndata\n", True)
+        assert (done.stdout, VALUE in done.stderr, "***" in done.stderr) == (f"{VALUE}\ndata\n", False, True)
     finally:
         one.cli("drain", "--off")
         one.cli("secrets", "delete", "TOKEN", "--force")

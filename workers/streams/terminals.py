@@ -17,6 +17,7 @@ from deployments.rules.browsing import COPYING, READING, SEED, SYNCING
 from deployments.spec.ensemble.model import AllocationType
 from deployments.spec.formats.bundle import MANAGED_VOLUMES
 from deployments.storage.results.versions import find_space_notice, load_recorded_results
+from deployments.storage.secret.services import load_secret_masks
 from node.models import Volume
 from node.selectors import local_node
 from node.volume.services import rename_pending_volume_folders
@@ -39,6 +40,7 @@ from workers.storage.volume.folders import (
     mark_unclaimed,
     set_volume_folder_aside,
 )
+from workers.streams.masked_terminal import MaskedTerminal
 from workers.streams.node import is_node_elsewhere
 from workers.streams.remote_terminal import open_remote_terminal
 
@@ -73,6 +75,8 @@ class AllocationTerminals:
                 return start_upload(target, command, partial(executor.open_terminal, execution_id))
             if allocation.type == AllocationType.TASK:
                 command = _ask_for_finished_files(command)
+            if command.attach and command.tty and (masks := load_secret_masks(allocation)).pairs:
+                return MaskedTerminal(executor.open_terminal(execution_id, command), masks)
             return executor.open_terminal(execution_id, command)
         except ExecutorError as error:
             code = str(error.cause) if error.cause in NO_ANSWER else "exec_failed"

@@ -1,8 +1,8 @@
 """Hide the values of secrets in a log.
 
 A stored log has a *stand-in* in the place of each value: `***` and random letters, as long as the value. So no file and
-no message contains the value, all positions in the log stay the same, and `run` can put the value back for the person
-whose command has printed it. Everybody else sees `***`.
+no message contains the value, all positions in the log stay the same, and `run` can put the value back into its
+redirected standard output. Everything else shows `***`.
 
 Values are looked for line by line. A line shorter than `MIN_BYTES` cannot be hidden: its stand-in would be ambiguous.
 """
@@ -105,6 +105,10 @@ class StreamReplacer:
         if certain < len(data):
             self._held[number] = _slice_timed(chunks, certain, len(data))
         return self._build_pieces(number, _slice_timed(chunks, 0, certain))
+
+    def get_held_text(self, number: int) -> bytes:
+        """Return the bytes of a stream that wait for its next piece."""
+        return b"".join(part for _, part in self._held.get(number, ()))
 
     def flush(self) -> list[LogPiece]:
         """Return what still waits at the end of the log."""
