@@ -204,8 +204,8 @@ CAUSES: Mapping[str, tuple[str, str]] = {
     Cause.RESULTS_INCOMPLETE: (
         "results that the machine can store",
         (
-            "its machine needs more free disk or a higher DMS_RESULTS_MAX_BYTES; "
-            f"download them with {DMS} deployments cp; {DMS} start {{deployment}} --no-resume starts without them"
+            f"download them with {DMS} deployments cp; to continue, it needs more disk on its machine; "
+            f"{DMS} start {{deployment}} --no-resume starts from the beginning"
         ),
     ),
     Cause.GONE: (
