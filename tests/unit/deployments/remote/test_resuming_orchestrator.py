@@ -118,7 +118,9 @@ def test_job_with_damaged_results_continues_from_the_copy_on_the_same_lender(her
     lost = Omission("the disk of the machine is full", OmissionKind.NO_SPACE)
     record_results(job, AttemptResults(omissions=(lost, Omission.for_retained_path("/out"))), "")
 
-    start_ended_deployment(deployment.pk, actor="", name="owner", now=timezone.now())
+    with pytest.raises(Refusal, match="a start deletes the results"):
+        start_ended_deployment(deployment.pk, actor="", name="owner", now=timezone.now())
+    start_ended_deployment(deployment.pk, actor="", name="owner", now=timezone.now(), force=True)
     there.status, there.facts = "Provisioning", {"status": "pending", "attempt": 1}
     step_parts(deployment)
 
