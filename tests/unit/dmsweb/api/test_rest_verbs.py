@@ -75,7 +75,7 @@ def test_body_cannot_override_the_id_in_the_url(people: People) -> None:
     (error,) = answer.json()["errors"]
     assert (error["path"], error["hint"]) == (
         "id",
-        "known fields: agreed, allocation_names, deadline_s, queue, resume",
+        "known fields: agreed, allocation_names, deadline_s, force, queue, resume",
     )
     assert last_entry()[:2] == ("/dms/node/deployment/start", "refused")
 
