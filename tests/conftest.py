@@ -18,10 +18,9 @@ import httpx._transports.default
 import hypothesis
 import pytest
 
-from tests.launcher.newer.running import ENGINE_VARIABLE
 from tests.support import engine, migrated_databases, services
 from tests.support.endpoint_guard import no_endpoint_outside_homes
-from tests.support.examples import count_examples, is_full_run
+from tests.support.examples import count_examples, is_soak
 from tests.support.home import HOME, on_postgresql
 from tests.support.site import INTERRUPTED
 from tests.support.template_variables import undefined_template_variables
@@ -43,32 +42,6 @@ pytest.register_assert_rewrite(
     "tests.support.web",
 )
 
-# Pages, commands and routes read and write through what the other rooms test. These build queries of their own.
-OWN_QUERIES = frozenset(
-    [
-        "accounts",
-        "api_tokens",
-        "audit_changes",
-        "gpu_faults",
-        "gpu_placement",
-        "backup_archive",
-        "login",
-        "long_lists",
-        "moved_allocation",
-        "pages_costs",
-        "pages_deployments",
-        "pages_requests",
-        "pages_sites",
-        "rest_document",
-        "rest_filtering",
-        "rest_resources",
-        "retention",
-        "roles",
-        "shared",
-        "teams",
-    ]
-)
-
 
 class LoggerRegistry(dict):
     """pytest walks through all loggers before each test, while a fixture's thread may be creating one."""
@@ -82,7 +55,7 @@ def pytest_configure(config: pytest.Config) -> None:
     logging.root.manager.loggerDict = LoggerRegistry(logging.root.manager.loggerDict)
     # How long an example takes says how busy the machine is, and nothing of the code.
     # `./dms test` tries the same examples each time, so that it fails for a change and not by chance.
-    fixed = {} if is_full_run() else {"derandomize": True, "database": None}
+    fixed = {} if is_soak() else {"derandomize": True, "database": None}
     hypothesis.settings.register_profile("calm", max_examples=count_examples(100), deadline=None, **fixed)
     hypothesis.settings.load_profile("calm")
     # Otherwise each client reads all certificate authorities, which takes more time than what it asks.
@@ -104,29 +77,6 @@ def pytest_configure(config: pytest.Config) -> None:
     # In place, because Django may have read this setting already.
     settings.CACHES["default"] = {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"}
     TransactionTestCase._fixture_teardown = empty_databases
-
-
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """On PostgreSQL, run what uses the database of its own process: the rest would show the same again.
-
-    So would what drives a Docker Engine, and most of what shows pages: they write the rows that others write there.
-    On a newer container engine, leave out what is the same on any engine.
-    """
-    if ENGINE_VARIABLE in os.environ:
-        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("any_engine")])
-        items[:] = [item for item in items if not item.get_closest_marker("any_engine")]
-    if not on_postgresql():
-        return
-    wanted = [
-        item
-        for item in items
-        if (item.get_closest_marker("django_db") or "db" in fixtures_of(item))
-        and not item.get_closest_marker("sqlite")
-        and "docker_client" not in fixtures_of(item)
-        and (item.path.parent.name != "dmsweb" or item.path.stem.removeprefix("test_") in OWN_QUERIES)
-    ]
-    config.hook.pytest_deselected(items=list(set(items) - set(wanted)))
-    items[:] = wanted
 
 
 def fixtures_of(item: pytest.Item) -> list[str]:

@@ -19,7 +19,6 @@ from tests.support.services import run_postgres, wait_for
 from tests.support.site import ROOT, Site, running_site
 from workers.runtime.schedule import BEAT_SCHEDULE
 
-pytestmark = pytest.mark.xdist_group("beat")
 BEAT = [sys.executable, "-m", "celery", "-A", "dmsweb", "beat"]
 
 

@@ -22,7 +22,7 @@ from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, create_testbed
 
-pytestmark = [pytest.mark.xdist_group("connect"), pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 WAIT_S = 120
 
 

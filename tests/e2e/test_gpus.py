@@ -19,7 +19,7 @@ from tests.support.live.gpu_lending import IMAGE, compare_statements, find_deplo
 from tests.support.require import ROOT, require
 from tests.support.services import wait_for
 
-pytestmark = [pytest.mark.xdist_group("gpus"), pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 LIST_CARDS = "ls /dev | grep -E 'nvidia[0-9]|dxg'"
 USES_CDI = ENGINE_VARIABLE in os.environ
 

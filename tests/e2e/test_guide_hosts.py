@@ -14,7 +14,7 @@ from tests.support.machine import NETWORK, Machine, boot_machines
 from tests.support.require import ROOT, require
 from tests.support.services import wait_for
 
-pytestmark = [pytest.mark.timeout(900), pytest.mark.xdist_group("hosts-guide")]
+pytestmark = pytest.mark.timeout(900)
 NAME = "dms.example.org"
 AWAY_MAX_S = 120
 BUCKET = "import minio, sys; minio.Minio(sys.argv[1], *sys.argv[2:], secure=False).make_bucket('dms')"

@@ -22,7 +22,6 @@ from tests.support.site import Site, running_site
 from tests.support.tls_proxy import TlsProxy
 from tests.support.web_service import PORT, build_web_image
 
-pytestmark = pytest.mark.xdist_group("hostile")
 DOMAIN = "example.test"
 
 

@@ -24,7 +24,7 @@ from tests.support.services import find_free_port, wait_for
 from tests.support.wheel import parse_pip_list, read_locked_versions
 from workers.executors.docker.causes import find_engine_start_time
 
-pytestmark = [pytest.mark.timeout(1800), pytest.mark.xdist_group("in-containers")]
+pytestmark = pytest.mark.timeout(1800)
 
 START_S = 300
 ENGINE = "unix:///var/run/docker.sock"

@@ -13,7 +13,7 @@ from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from tests.support.site import Site
 
-pytestmark = [pytest.mark.xdist_group("job-shell"), pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 TRAIN = """
 mkdir -p out; echo start >>out/starts
 [ -e out/broken.pt ] && exit 4

@@ -31,7 +31,7 @@ TEAMS = ("lab/vision", "lab/speech")
 # The first person alone fills the machine `gpu`, beside one small deployment of the second.
 ON_GPU = {(PEOPLE[0], name) for name in WORK} | {(PEOPLE[1], WORK[0])}
 GIB = 1 << 30
-pytestmark = [pytest.mark.timeout(900), pytest.mark.xdist_group("lab")]
+pytestmark = pytest.mark.timeout(900)
 
 
 def ensemble(peer: str, megabytes: int) -> str:

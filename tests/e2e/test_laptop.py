@@ -22,7 +22,7 @@ from tests.support.python_jobs import tag_official_image
 from tests.support.require import ROOT, require
 from tests.support.site import running_site
 
-pytestmark = [pytest.mark.xdist_group("laptop"), pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 IMAGE = "dms.local/base:1"
 LENDER = "chem-lab"
 MAX_INSTALLED_BYTES = 80_000_000

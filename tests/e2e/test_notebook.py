@@ -15,7 +15,7 @@ from tests.support.live.site_pair import sites as sites  # noqa: PLC0414 - a fix
 from tests.support.services import wait_for
 from tests.support.site import Site
 
-pytestmark = [pytest.mark.xdist_group("open_elsewhere"), pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 SAVED = (
     "() => fetch('/api/contents/Untitled.ipynb').then((answer) => answer.text())"
     ".then((text) => text.includes('from the cell'))"

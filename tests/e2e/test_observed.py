@@ -21,7 +21,7 @@ from tests.support.live.operations import (
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 
-pytestmark = [pytest.mark.timeout(240), pytest.mark.xdist_group("observed")]
+pytestmark = pytest.mark.timeout(240)
 
 
 @pytest.fixture(scope="module")

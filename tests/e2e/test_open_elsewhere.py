@@ -17,7 +17,6 @@ from tests.support.site import Site
 
 __all__ = ["sites"]
 
-pytestmark = pytest.mark.xdist_group("open_elsewhere")
 BLOB_BYTES = 20 << 20
 
 

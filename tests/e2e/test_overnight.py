@@ -21,7 +21,7 @@ from tests.support.live.gpu_lending import IMAGE, compare_statements, find_deplo
 from tests.support.require import require
 from tests.support.services import wait_for
 
-pytestmark = [pytest.mark.xdist_group("overnight"), pytest.mark.timeout(1500)]
+pytestmark = pytest.mark.timeout(1500)
 SMALL = ("--yes", "--cpu", "0.1")
 COUNT_STARTS = "mkdir -p /out; echo start >> /out/starts; trap 'exit 143' TERM; sleep 9999 & wait"
 

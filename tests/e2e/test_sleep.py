@@ -16,7 +16,7 @@ from tests.support.live.sleep import (
 )
 from tests.support.services import wait_for
 
-pytestmark = [pytest.mark.timeout(600), pytest.mark.xdist_group("sleep")]
+pytestmark = pytest.mark.timeout(600)
 # Each start adds a letter to a file of the container.
 COUNTS_STARTS = "trap exit TERM; printf x >> /tmp/starts; httpd -f -p 8000 -h /tmp & wait"
 

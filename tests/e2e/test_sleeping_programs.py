@@ -36,7 +36,7 @@ from tests.support.live.sleep import (
 from tests.support.services import wait_for
 from tests.support.site import running_site
 
-pytestmark = [pytest.mark.timeout(1_200), pytest.mark.xdist_group("sleeping_programs")]
+pytestmark = pytest.mark.timeout(1_200)
 # It takes more than twice the idle time.
 TRAINING = (
     "import time; print(6 * 7, flush=True); end = time.time() + 55; "

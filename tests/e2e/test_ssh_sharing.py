@@ -32,7 +32,6 @@ from tests.support.live.ssh import SERVER, STAYS, Computer, check_commands, is_l
 from tests.support.services import find_free_port, wait_for
 from tests.support.site import running_site
 
-pytestmark = pytest.mark.xdist_group("ssh-sharing")
 CHECK = "DMS_SSH_SHARED_CHECK_S"
 MACOS_PATH_MAX = 103
 

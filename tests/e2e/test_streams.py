@@ -40,7 +40,6 @@ from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from tests.support.site import ROOT, Site, running_site
 
-pytestmark = pytest.mark.xdist_group("streams")
 # So long a site that gives no answer is waited for: for more than commands take on a busy machine.
 OPEN_S = 60.0
 ENVIRONMENT = {

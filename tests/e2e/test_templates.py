@@ -20,7 +20,7 @@ from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 
-pytestmark = [pytest.mark.xdist_group("templates"), pytest.mark.timeout(3600)]
+pytestmark = pytest.mark.timeout(3600)
 
 OURS = load_templates(Path("/nowhere"))
 SIZE = {"cores": "1", "ram": "1", "disk": "1", "gpus": "0"}

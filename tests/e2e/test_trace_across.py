@@ -20,7 +20,7 @@ from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 
-pytestmark = [pytest.mark.timeout(400), pytest.mark.xdist_group("trace_across")]
+pytestmark = pytest.mark.timeout(400)
 SETTINGS = {"DMS_P2P": "on", "DMS_P2P_MDNS": "off", "DMS_LOGGER_LOOK_S": "0.2", "DMS_JOB_REPORT_S": "1"}
 REPORT = "/dms/ensemble/{id}/report"
 AT_ORCHESTRATOR = {"/dms/node/deployment/new", "deployment_advance", "ask /dms/deployment/request", REPORT}

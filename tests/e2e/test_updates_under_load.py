@@ -26,7 +26,7 @@ from tests.support.shop_images import BASE, DATABASE, POSTGRES
 from tests.support.site import Site, running_site
 from workers.executors.base import LABEL
 
-pytestmark = [pytest.mark.xdist_group("updates_under_load"), pytest.mark.timeout(1800)]
+pytestmark = pytest.mark.timeout(1800)
 UPDATES = 20 if is_soak() else 2
 REQUESTS_PER_S = 50
 WAIT_S = 300

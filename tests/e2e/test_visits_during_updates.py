@@ -27,7 +27,7 @@ from tests.support.services import wait_for
 from tests.support.site import Site
 from tests.support.web_service import PORT, build_web_image
 
-pytestmark = [pytest.mark.timeout(900), pytest.mark.xdist_group("visits_during_updates")]
+pytestmark = pytest.mark.timeout(900)
 PAUSE_S = 0.04  # two clients make up to 50 requests a second
 
 

@@ -16,7 +16,7 @@ from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 
-pytestmark = [pytest.mark.xdist_group("volume-backups"), pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 # Each transaction keeps the sum at 0, so a torn copy shows. The check would fail in any pause.
 COMPOSE = """name: bank

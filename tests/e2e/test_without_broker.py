@@ -22,7 +22,6 @@ from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 from workers.executors.base import LABEL
 
-pytestmark = pytest.mark.xdist_group("without-broker")
 LOST = timedelta(seconds=23)
 ENVIRONMENT = {
     "DMS_P2P": "off",

@@ -182,7 +182,6 @@ def changes_and_goes_back(shop: Shop, registries: Sequence[Registry], lister: Si
 
 
 @take_turns(1, 2, others=pytest.mark.soak)
-@pytest.mark.xdist_group("workers")
 def test_file_secret_and_tag_changes_roll_out_and_back_on_a_worker_node(
     docker_client: DockerClient, tmp_path: Path
 ) -> None:

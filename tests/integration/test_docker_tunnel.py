@@ -18,7 +18,6 @@ from tests.support.executors.health import SERVE, check_health_once
 from tests.support.own_engine import run_own_engine
 from workers.executors.base import ExecutorError
 
-pytestmark = pytest.mark.xdist_group("tunnel")
 ECHO = "nc -ll -p 7 -e cat & nc -ll -p 9 -e sha256sum & "
 
 

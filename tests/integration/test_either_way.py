@@ -12,7 +12,6 @@ from node.network.admission import HELLO
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, create_testbed
 
-pytestmark = pytest.mark.xdist_group("testbed-both")
 HTTPS, LIBP2P = 8765, 9000
 
 

@@ -17,7 +17,7 @@ from tests.support.namespaces import Namespace
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, create_testbed
 
-pytestmark = [pytest.mark.xdist_group("firewall-rules"), pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 # In the range of public ports, so that only its address keeps a guest's variable from opening it.
 PORT = 20099
 ROUTER = "192.168.102.1"

@@ -29,7 +29,7 @@ from tests.support.rotation import choose_cases
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, create_testbed
 
-pytestmark = [pytest.mark.timeout(1_500), pytest.mark.xdist_group("hosts")]
+pytestmark = pytest.mark.timeout(1_500)
 AWAY_MAX_S = 120
 DEPLOYMENT = "/dms/node/deployment"
 

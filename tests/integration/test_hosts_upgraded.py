@@ -21,7 +21,7 @@ from tests.support.require import ROOT, require
 from tests.support.services import find_free_port, run_postgres, wait_for
 from tests.support.site import running_site
 
-pytestmark = [pytest.mark.timeout(900), pytest.mark.xdist_group("hosts")]
+pytestmark = pytest.mark.timeout(900)
 ALONE = {"DMS_P2P": "off"}
 SERVICE = f"""services:
   web: {{image: {IMAGE}, command: [sleep, "9999"], cpus: 0.1, mem_limit: 64m, stop_grace_period: 1s}}

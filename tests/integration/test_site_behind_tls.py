@@ -18,7 +18,7 @@ from tests.support.services import find_free_port
 from tests.support.site import Site, running_site
 from tests.support.tls_proxy import TlsProxy
 
-pytestmark = [pytest.mark.xdist_group("site-tls"), pytest.mark.timeout(400)]
+pytestmark = pytest.mark.timeout(400)
 
 
 @dataclass(frozen=True)

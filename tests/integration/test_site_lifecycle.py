@@ -18,7 +18,7 @@ from tests.support.require import require
 from tests.support.services import find_free_port, wait_for
 from tests.support.site import Site, running_site
 
-pytestmark = [pytest.mark.xdist_group("site-lifecycle"), pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 STOP_LIMIT_S = 20
 

@@ -19,7 +19,7 @@ from tests.support.services import wait_for
 from tests.support.site import ROOT
 from tests.support.testbed import Bed, BedSite, create_testbed
 
-pytestmark = [pytest.mark.xdist_group("testbed"), pytest.mark.timeout(400)]
+pytestmark = pytest.mark.timeout(400)
 SERVICE = """\
 version: "V1"
 allocations:

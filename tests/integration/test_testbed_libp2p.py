@@ -27,8 +27,6 @@ from tests.support.testbed import Bed, BedSite, create_testbed
 from workers.p2p.control import SOCKET
 from workers.transport.libp2p import Libp2pTransport
 
-pytestmark = pytest.mark.xdist_group("testbed-libp2p")
-
 
 @pytest.fixture(scope="module")
 def bed() -> Iterator[Bed]:

@@ -23,7 +23,7 @@ from tests.support.releases import V0_6, V0_7, get_release_source
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, create_testbed
 
-pytestmark = [pytest.mark.xdist_group("two releases"), pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 IMAGE = "dms.local/base:1"
 TRAIN = "import sys; open('steps', 'a').write('{0};'); print('has', open('steps').read()); sys.exit({0})"
 

@@ -28,7 +28,7 @@ from tests.support.services import wait_for
 from tests.support.workers import Machines, run_machines
 
 TICKS = 'echo "runs in $(hostname)"; i=0; while :; do echo tick $i; i=$((i+1)); sleep 0.2; done'
-pytestmark = [pytest.mark.timeout(300), pytest.mark.xdist_group("workers")]
+pytestmark = pytest.mark.timeout(300)
 
 
 @pytest.fixture(scope="module")

@@ -23,7 +23,7 @@ class PackageGroup:
     conda_forge: dict[str, str] = field(default_factory=dict)
 
 
-# `.ci/run` needs these, and so do most parts of a release.
+# `.ci/run` needs these.
 BASE = PackageGroup(
     debian={
         "dockerd": "docker.io",
@@ -52,7 +52,7 @@ BASE = PackageGroup(
     # Debian 12 has no current Compose, which judges the translation. MinIO is the S3 server.
     conda_forge={"docker-compose": "docker-compose", "minio": "minio-server"},
 )
-# A part of tests/parts.toml names the further groups that it needs.
+# The scripts in `.ci` and the benchmarks name the further groups that they need.
 GROUPS = {
     "bench": PackageGroup({"iperf3": "iperf3", "sshd": "openssh-server"}),
     "buildx": PackageGroup(conda_forge={"docker-buildx": "docker-buildx"}),

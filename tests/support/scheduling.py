@@ -1,6 +1,7 @@
 """A plugin of pytest that spreads the tests over xdist's workers, slowest first."""
 
 import os
+import re
 import subprocess
 import sys
 from collections import Counter
@@ -9,11 +10,11 @@ import pytest
 
 from capabilities.rules.product import ROOT
 from tests.launcher.pytest_run import PROCESSES_MAX, count_test_processes
-from tests.launcher.times import load_times
 from tests.support.progress import Progress
-from tests.support.suites import CI, QUICK, get_module, has_chosen_paths
+from tests.support.suites import QUICK, get_module, has_chosen_paths, read_source
+from tests.support.times import load_times
 
-UNMEASURED_S = 200.0
+USES_TESTBED = re.compile(r"^from tests\.support\.(testbed|homes) import", re.MULTILINE)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -37,36 +38,34 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_itemcollected(item: pytest.Function) -> None:
-    """Keep tests in one worker where they share a fixture, or where to spread them would cost more."""
+    """Keep the tests of a module in one worker, and those of all modules that share a site.
+
+    Test-beds take turns, too: with two at once, their sites answer so late that they take each other for lost.
+    """
     module = get_module(item.path)
-    is_short = module.startswith("unit/") and not item.get_closest_marker("long")
-    if "shared_testbed" in item.fixturenames:
+    if "shared_testbed" in item.fixturenames or USES_TESTBED.search(read_source(module)):
         item.add_marker(pytest.mark.xdist_group("testbed"))
     elif "shared_site" in item.fixturenames:
         item.add_marker(pytest.mark.xdist_group("site"))
-    elif (is_short or _shares_a_fixture(item)) and not item.get_closest_marker("xdist_group"):
+    elif not item.get_closest_marker("xdist_group"):
         item.add_marker(pytest.mark.xdist_group(module))
 
 
 @pytest.hookimpl(trylast=True)
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> None:
+def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
     """Order the groups by their recorded times, so that no slow one begins when the other workers are done."""
-    suite = config.option.markexpr
-    if suite not in (QUICK, CI):
-        return
     times = load_times()
-    test_counts = Counter(item.path for item in items)
+    modules = {
+        (_get_group(item), dict(item.user_properties)["suite"], get_module(item.path)) for item in items
+    }
     seconds: Counter[str] = Counter()
-    for item in items:
-        module_seconds = times.get((suite, get_module(item.path)), UNMEASURED_S)
-        seconds[_get_group(item)] += module_seconds / test_counts[item.path]
-    items.sort(key=lambda item: (-seconds[_get_group(item)], _get_group(item)))
+    for group, suite, module in sorted(modules):
+        seconds[group] += times.get((suite, module), 0)
+    # The shared test-bed ends when a test does not want it, so its tests follow each other.
+    items.sort(
+        key=lambda item: (-seconds[_get_group(item)], _get_group(item), "shared_testbed" in item.fixturenames)
+    )
 
 
 def _get_group(item: pytest.Item) -> str:
-    return "_".join(sorted({mark.args[0] for mark in item.iter_markers("xdist_group")})) or item.nodeid
-
-
-def _shares_a_fixture(item: pytest.Function) -> bool:
-    """Say whether the test uses a fixture of its module: each worker would make it again, without the earlier tests."""
-    return any(fixtures[-1].scope == "module" for fixtures in item._fixtureinfo.name2fixturedefs.values())
+    return "_".join(sorted({mark.args[0] for mark in item.iter_markers("xdist_group")}))

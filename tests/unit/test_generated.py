@@ -30,7 +30,7 @@ def test_no_migration_is_missing(capsys: pytest.CaptureFixture[str]) -> None:
     assert capsys.readouterr().out == "No changes detected\n"
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_committed_openapi_document_is_up_to_date(tmp_path: Path) -> None:
     call_command("spectacular", format="openapi-json", file=str(tmp_path / "openapi.json"))
     found, wanted = (
@@ -45,7 +45,7 @@ def test_command_line_types_match_the_openapi_document() -> None:
     assert is_current, "write them again with: manage.py answers"
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_a_public_site_passes_the_checks_for_deployment(tmp_path: Path) -> None:
     public = {"DMS_HOME": str(tmp_path), "DMS_PUBLIC_URL": "https://example.org"}
     environment = os.environ | public | {"DJANGO_SETTINGS_MODULE": "dmsweb.settings"}

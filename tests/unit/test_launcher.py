@@ -17,7 +17,7 @@ from tests.launcher import engine, packages
 from tests.support import compiling
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_plain_pytest_works_in_an_environment_that_does_not_know_the_checkout(tmp_path: Path) -> None:
     venv.create(tmp_path, symlinks=True)
     (site_packages,) = tmp_path.glob("lib/*/site-packages")

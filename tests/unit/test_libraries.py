@@ -13,7 +13,7 @@ from capabilities.rules.product import ROOT
 from dmsweb.launch.bytecode import PACKAGES
 from tests.support.wheel import read_locked_versions
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 PRIVATE = re.compile(r"(?:self\.|super\(\)\.|def )(_[a-z]\w*)")
 # Django's manual has these.

@@ -13,7 +13,7 @@ from dmsweb.manual.contents import CONTENTS, DOCS, load_chapters, map_page_sourc
 from dmsweb.manual.pages import load_manual_page
 from tests.support.require import ROOT
 
-pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("manual-site")]
+pytestmark = pytest.mark.ci
 
 
 @pytest.fixture(scope="module")

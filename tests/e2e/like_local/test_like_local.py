@@ -17,7 +17,7 @@ from tests.e2e.like_local.folder import PYTHON_VERSION
 from tests.e2e.like_local.sequence import Sequence
 from tests.e2e.like_local.shrinking import shrink_sequence
 from tests.e2e.like_local.twins import Difference, find_difference
-from tests.support.examples import get_search_length, get_search_seed, is_full_run
+from tests.support.examples import get_search_length, get_search_seed, is_soak
 from tests.support.live.site_pair import sites
 from tests.support.python_jobs import tag_official_image
 from tests.support.site import Site
@@ -35,7 +35,7 @@ def choose_seeds(first: int, ci_count: int, full_count: int) -> range:
         first, count = map(int, chosen.split(":"))
         return range(first, first + count)
     first += get_search_seed()
-    return range(first, first + (get_search_length(full_count) if is_full_run() else ci_count))
+    return range(first, first + (get_search_length(full_count) if is_soak() else ci_count))
 
 
 OWN_SITE_SEEDS = choose_seeds(1, ci_count=6, full_count=600)

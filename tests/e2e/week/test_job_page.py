@@ -18,7 +18,7 @@ from tests.support.live.timers import SHORT_TIMERS
 from tests.support.live.training import EXAMPLE, Training, copy_image, install_card, read_readme_command
 from tests.support.site import Site
 
-pytestmark = [pytest.mark.xdist_group("week"), pytest.mark.timeout(1_500)]
+pytestmark = pytest.mark.timeout(1_500)
 # The cards that ask another site are fetched every 15 s.
 LIVE_TIMEOUT_MS = TIMEOUT_S * 1000
 

@@ -22,7 +22,7 @@ from tests.support.live.training import copy_image, install_card
 from tests.support.python_jobs import PYTHON_FOR_TORCH
 from tests.support.services import wait_for
 
-pytestmark = [pytest.mark.xdist_group("week"), pytest.mark.timeout(1_500)]
+pytestmark = pytest.mark.timeout(1_500)
 
 PORTS = {"index": 8801, "hub": 8802}
 VARIABLES = f"UV_DEFAULT_INDEX=http://{INTERNET}:8801/simple HF_ENDPOINT=http://{INTERNET}:8802"

@@ -18,7 +18,7 @@ from tests.support.homes import TIMEOUT_S, Computer, Homes, open_terminal, pool_
 from tests.support.live.timers import SHORT_TIMERS
 from tests.support.live.training import EXAMPLE, Training, copy_image, install_card, read_readme_command
 
-pytestmark = [pytest.mark.xdist_group("week"), pytest.mark.timeout(1_500)]
+pytestmark = pytest.mark.timeout(1_500)
 
 
 @pytest.fixture(scope="module")

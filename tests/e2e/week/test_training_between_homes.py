@@ -21,7 +21,7 @@ from tests.support.live.training import (
     read_readme_output,
 )
 
-pytestmark = [pytest.mark.xdist_group("week"), pytest.mark.timeout(1_500)]
+pytestmark = pytest.mark.timeout(1_500)
 TRAINING_S = 600
 
 

@@ -9,7 +9,7 @@ from tests.support.connections import pool_sites, wait_for_connection
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, create_testbed
 
-pytestmark = [pytest.mark.xdist_group("homes-consent"), pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 # UPnP's search, and NAT-PMP with its successor PCP.
 ROUTER_PORTS = "1900,5351"
 COUNTED_PACKETS = {

@@ -18,7 +18,7 @@ from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, create_testbed
 from tests.support.trees import MIB
 
-pytestmark = [pytest.mark.xdist_group("homes-journey"), pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 IMAGE = "dms.local/base:1"
 BLOB = random.Random(102).randbytes(6 * MIB)
 DIGEST = hashlib.md5(BLOB).hexdigest()

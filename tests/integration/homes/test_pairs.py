@@ -9,7 +9,7 @@ from tests.support.connections import pool_sites, wait_for_connection
 from tests.support.rotation import rotate
 from tests.support.testbed import BedSite, create_testbed
 
-pytestmark = [pytest.mark.xdist_group("homes-pairs"), pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 KINDS = ("public", "upnp", "nat", "symmetric", "no-udp")
 PAIRS = list(combinations_with_replacement(KINDS[::-1], 2))
 UDP_PORT = "40000"

@@ -14,7 +14,7 @@ from tests.support.homes import Attempt, Homes, Terminal, open_terminal, pool_ho
 from tests.support.rotation import rotate
 from tests.support.testbed import Bed, BedSite, create_testbed
 
-pytestmark = [pytest.mark.xdist_group("homes-repair"), pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 COUNTER = 'n=0; while :; do n=$((n + 1)); echo "line $n"; sleep 0.2; done'
 # QUIC gives a silent connection up after 30 s.
 LONG_SILENCE_LINES = 200

@@ -13,7 +13,7 @@ from capabilities.token.rules.chains import ChainCache, covered, verify_token
 from capabilities.token.rules.tokens import Token, TokenError
 from tests.support.token_chains import DIDS, NOW, SECOND, make_token
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 SEED, TREES, TOKENS = 20_261_126, 100, 200
 PEOPLE = ("org", "unit", "bob", "eve")

@@ -19,7 +19,7 @@ from capabilities.token.rules.tokens import issue_revocation, issue_token, verif
 from tests.support import ledger_cli
 from tests.support.services import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 MESSAGE = b"dms:token:{}"
 

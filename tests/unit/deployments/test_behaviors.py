@@ -18,7 +18,7 @@ from tests.support.deployments.behaviors import BehaviorSite, deploy, site
 
 __all__ = ["site"]
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 
 def test_deployment_is_visible_to_its_owner_and_not_to_other_users(site: BehaviorSite) -> None:

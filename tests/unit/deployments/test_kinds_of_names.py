@@ -33,7 +33,7 @@ from tests.support.deployments import factories
 from tests.support.deployments.references import NAME, Datasets, DiskImages
 from tests.support.deployments.scene import make_service
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 JOB = factories.make_ensemble({"job": make_service() | {"type": "task"}})
 

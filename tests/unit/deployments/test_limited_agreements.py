@@ -23,7 +23,7 @@ from tests.support.node.invitations import END, accept_invitation, create_invita
 from tests.support.node.messaging import create_local_site
 from tests.support.node.pools import send_with_token
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
 def test_only_a_site_that_has_run_work_here_keeps_its_access_until_the_owner_removes_it(monkeypatch):

@@ -22,7 +22,7 @@ from tests.support.deployments.chains import PREPARE, RESULTS, advance_chain, su
 from tests.support.deployments.references import NAME, Datasets, DiskImages, make_content
 from tests.support.deployments.scene import make_service
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 class Secrets:
@@ -179,7 +179,7 @@ def test_withdrawing_twice_does_not_hit_another_owners_dataset_of_the_same_name(
     assert scene.refusal("/dms/node/volume/dataset/withdraw", scene.root, Name=NAME).status == 404
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.django_db(transaction=True)
 def test_migration_fills_in_the_owners_of_referenced_objects(scene):
     for name, kind in KINDS.items():

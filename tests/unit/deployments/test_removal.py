@@ -21,7 +21,7 @@ from workers.streams.log.retention import RetainedOutput, enforce_log_retention,
 from workers.streams.log.storage import RESULTS_ARCHIVE, get_logs_root
 
 __all__ = ["site"]
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 
 def finished(site: BehaviorSite, who, days_ago: int = 0) -> Deployment:

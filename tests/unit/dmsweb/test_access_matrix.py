@@ -27,14 +27,14 @@ from dmsweb.asgi import application
 from dmsweb.sockets.urls import websocket_urlpatterns
 from node.actors import invocation
 from node.actors.registry import REGISTRY
-from tests.support.examples import is_full_run
+from tests.support.examples import is_soak
 from tests.support.rows import create_instance_row
 from tests.support.web.access_matrix import AccessScene, build_path, list_routes, roll_back_changes
 from tests.support.web.people import PASSWORD
 from tests.support.web.socket_client import Socket, format_cookies
 from tests.unit.dmsweb.access import BEHAVIORS, BODIES, ROUTES, SOCKETS
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 RANKS = ("viewer", "deployer", "operator", "admin")
 # `stranger` is the deployer of another team.
@@ -123,7 +123,7 @@ def refused(scene: AccessScene, who: str, method: str, path: str, body: dict[str
 
 
 # When everybody tries everything, one test would take minutes.
-SLICES = 4 if is_full_run() else 1
+SLICES = 4 if is_soak() else 1
 
 
 def tried(expected: str) -> str:
@@ -131,7 +131,7 @@ def tried(expected: str) -> str:
 
     Whoever may more than that role may this, too, and an answer costs most where something is allowed.
     """
-    if is_full_run():
+    if is_soak():
         return "".join(NAMES)
     lowest = next((letter for letter in "vdoA" if letter in expected), "A")
     return "ars" + "vdoA"[: "vdoA".index(lowest) + 1]

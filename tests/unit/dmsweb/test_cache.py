@@ -14,7 +14,7 @@ from tests.support.require import ROOT
 from tests.support.services import run_redis, wait_for
 from tests.support.web.people import PASSWORD
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 @pytest.fixture

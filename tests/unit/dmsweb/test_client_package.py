@@ -21,7 +21,7 @@ from dmsweb.setup.certificate import ensure_certificate
 from node.peers.services.peers import read_own_tls_fingerprint
 from tests.support.require import ROOT
 
-pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("client_package")]
+pytestmark = pytest.mark.ci
 # These import the server only for annotations, or in functions that open the database of a site on this machine.
 MAY_IMPORT_SERVER_LAZILY = {
     "deployments.access.worker_interfaces",

@@ -15,7 +15,7 @@ from dmsweb.login_binding import LoginBindingMiddleware
 from dmsweb.setup.certificate import ensure_certificate
 from tests.support.web.people import PASSWORD
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 PAGE = {"Sec-Fetch-Dest": "document"}
 SHARED = {"Host": "127.0.0.1:8765"}

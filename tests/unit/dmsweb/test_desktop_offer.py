@@ -15,7 +15,7 @@ from node.machine.rules.desktop import AUTOSTART_NOTE, WSL_GAME_NOTE
 from tests.support.gpus.machines import GAMING_PC, MACHINES
 from workers.probes.screen import has_screen
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 ONBOARD = "/dms/node/onboarding/onboard"
 
 

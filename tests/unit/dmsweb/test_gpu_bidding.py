@@ -14,7 +14,7 @@ from tests.support.gpus.machines import GAMING_PC, MACHINES
 from tests.support.storage.file_store import upload_folder
 from tests.support.web.gpu_pc import make_job
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 AMD_LOCK = '[[packages]]\nname = "torch"\nversion = "2.14.1+rocm7.2"\n'
 
 

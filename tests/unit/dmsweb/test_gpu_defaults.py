@@ -15,7 +15,7 @@ from node.models import Node
 from tests.support.gpus.machines import DESKTOP, GAME, GAMING_PC, MACHINES
 from tests.support.web.gpu_pc import GIB, list_cards, make_job
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def test_first_offer_is_sized_to_the_machine_and_replaces_the_demo_offer(pc):

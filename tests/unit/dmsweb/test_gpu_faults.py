@@ -22,7 +22,7 @@ from workers.executors.base import ExecutorError
 from workers.runner.gpu_faults import GpuWatch, examine_gpus_after, list_attempts_on, require_working_gpus
 from workers.runtime import boot
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 CUDA_OUT_OF_MEMORY, CUDA_UNKNOWN_ERROR = 2, 999
 CRASH = ExecutionEnd(Cause.EXIT_CODE, "exit code 1", 1)
 

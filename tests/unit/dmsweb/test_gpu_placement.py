@@ -14,7 +14,7 @@ from tests.support.deployments import factories
 from tests.support.gpus.machines import DESKTOP, GAME, MACHINES, WINDOWS_DESKTOP, Card, Machine, Process
 from tests.support.web.gpu_pc import list_cards, make_job
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 # The number of free cards in the list, and the cards that `--gpu 1` gets.
 DEFAULTS = {
     "gaming PC": (2, [0]),

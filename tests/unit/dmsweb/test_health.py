@@ -6,7 +6,7 @@ from django.test import Client
 from dmsweb.api import monitoring
 from dmsweb.database import schema
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(databases=["default", "nonces"])]
 
 
 @pytest.fixture(autouse=True)

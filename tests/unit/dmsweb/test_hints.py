@@ -8,7 +8,7 @@ from dmsweb.cli.help.table import COMMANDS
 from tests.support.spelling import list_misspelled_commands
 from tests.support.web.hints import SOURCE_PACKAGES, find_command_fault, list_user_texts
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 COMMAND = re.compile(r"\./dms ((?:(?!\./dms )[^;`<\n#|])*)")
 OPTION = re.compile(r"(?<![\w-])--[a-z][a-z-]*")

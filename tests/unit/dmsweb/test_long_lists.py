@@ -19,7 +19,7 @@ from deployments.selectors import (
     visible_to,
 )
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 FEW, MANY = 10, 200
 

@@ -102,7 +102,7 @@ def test_renamed_attributes_keep_the_columns_that_backups_contain(label: str) ->
     ]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.django_db(transaction=True)
 def test_migrations_of_attribute_names_and_descriptions_run_no_sql() -> None:
     loader = MigrationLoader(connection)

@@ -14,7 +14,7 @@ from node.actors import invocation
 from node.models import Volume
 from tests.support.rows import create_instance_row
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 SUM = "sha256:" + "0" * 64
 

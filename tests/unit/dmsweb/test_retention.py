@@ -281,7 +281,7 @@ def moments(begin: datetime, count: int) -> Iterator[datetime]:
         yield begin + timedelta(seconds=86_400 * turn / count)
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.sqlite
 def test_thirty_days_of_a_busy_site_stay_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     # With limits of some days, so that thirty of them are long.

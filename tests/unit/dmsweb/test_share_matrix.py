@@ -26,7 +26,7 @@ from tests.support.web.share_matrix import NAME, Probe, ShareScene
 from tests.unit.dmsweb.access import BEHAVIORS, ROUTES, SHARED
 from tests.unit.dmsweb.share_probes import build_behavior_probes, build_route_probes
 
-pytestmark = [pytest.mark.slow, pytest.mark.sqlite, pytest.mark.django_db(databases="__all__")]
+pytestmark = [pytest.mark.ci, pytest.mark.sqlite, pytest.mark.django_db(databases="__all__")]
 RELATIONS = ("stranger", *Level, *(f"team-{level}" for level in Level), "ended", "left", "disabled")
 # Each route is tried in each relation, so several of pytest's processes share these requests.
 SHARDS = 4
@@ -43,7 +43,7 @@ def test_each_relation_can_invoke_exactly_the_behaviors_in_the_share_matrix(thin
     assert against_the_lines(things, build_behavior_probes(things)) == {}, "say in SHARED who may"
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize("shard", range(SHARDS))
 def test_each_relation_can_open_exactly_the_routes_in_the_share_matrix(
     things: ShareScene, shard: int
@@ -78,7 +78,7 @@ def against_the_lines(things: ShareScene, every: dict[str, Probe]) -> dict[str, 
     return {key: who for key, who in found.items() if who != set(SHARED.get(key, "").split())}
 
 
-@pytest.mark.parametrize("unnamed", [False, pytest.param(True, marks=pytest.mark.long)])
+@pytest.mark.parametrize("unnamed", [False, pytest.param(True, marks=pytest.mark.release)])
 def test_remote_volume_follows_the_same_share_matrix(things: ShareScene, unnamed: bool) -> None:
     provider = ensure_peer_identity(Sender().did)
     there = Node.known.create(identity=provider, name="there", peer_id="there", site=provider.did)

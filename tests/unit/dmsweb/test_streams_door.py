@@ -24,7 +24,7 @@ from tests.support.web.exec_socket import receive_message
 from tests.support.web.guest_streams import ask_allocation, create_guest_allocation
 from tests.support.web.socket_client import PATIENCE_S, Socket
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True), pytest.mark.asyncio]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True), pytest.mark.asyncio]
 
 
 class Log:

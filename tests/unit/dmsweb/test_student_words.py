@@ -19,7 +19,7 @@ from node.models import Volume
 from node.outside import OUTSIDE
 from tests.support.deployments import factories
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 JARGON = re.compile(
     r"(?i:\b(?:ensemble|allocation|orchestrat|committing|provisioning)\w*)|\bhere\.\w|did:key|\bDID\b|\./dms "
 )

@@ -13,7 +13,7 @@ from dmsweb.database import schema
 from dmsweb.home import Home
 from tests.support.services import create_postgres_database, run_postgres
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 ROOT = Path(__file__).resolve().parents[3]
 DESCRIBE = """
@@ -92,7 +92,7 @@ def describe_both_ways(folder, database_urls):
         return list(pool.map(described, (folder / way for way in ways), ways, database_urls))
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize("database", ["sqlite", "postgresql"])
 def test_tables_created_from_models_match_those_of_the_migrations(database: str, tmp_path: Path) -> None:
     if database == "sqlite":

@@ -19,7 +19,7 @@ from tests.support.deployments import factories
 from tests.support.web.share_matrix import TEAM, Probe, ShareScene
 from tests.unit.dmsweb.share_probes import build_behavior_probes, build_route_probes
 
-pytestmark = [pytest.mark.slow, pytest.mark.sqlite, pytest.mark.django_db(databases="__all__")]
+pytestmark = [pytest.mark.ci, pytest.mark.sqlite, pytest.mark.django_db(databases="__all__")]
 VALUE = "made-up-password"
 EXECUTION = {
     "type": "docker",
@@ -89,7 +89,7 @@ def list_revealing_requests(things: ShareScene, who: str, *, pages: bool = True)
     }
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_requests_find_the_values_for_their_owner(things: ShareScene) -> None:
     array, key = things.scene.array, things.deployment.pk
     assert list_revealing_requests(things, "bob") >= {
@@ -104,7 +104,7 @@ def test_requests_find_the_values_for_their_owner(things: ShareScene) -> None:
 
 
 @pytest.mark.parametrize(
-    "watcher", ["share", *(pytest.param(name, marks=pytest.mark.long) for name in ("role", "token"))]
+    "watcher", ["share", *(pytest.param(name, marks=pytest.mark.release) for name in ("role", "token"))]
 )
 def test_no_request_gives_a_value_to_a_watcher(things: ShareScene, people: Any, watcher: str) -> None:
     things.ask("alice", "/dms/team/member", Team=TEAM, User="charlie", Role="viewer")

@@ -9,7 +9,7 @@ import pytest
 from prometheus_client import CollectorRegistry
 from prometheus_client.multiprocess import MultiProcessCollector
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 COUNT = """
 import os

@@ -4,7 +4,7 @@ import pytest
 
 from bench.fuzz import Fuzzer
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def test_mutated_messages_are_parsed_or_refused_without_crashing() -> None:

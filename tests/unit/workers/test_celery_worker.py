@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 LOAD = "from dmsweb.celery import app; app.loader.import_default_modules();"
 

@@ -33,7 +33,7 @@ from tests.support.rotation import rotate
 from tests.unit.deployments.engine.any_order import moves, rules, standbys, updates
 from tests.unit.deployments.engine.any_order.network import NODES, REPLICAS, Network, Step, wanted
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 # Within a message, a start, a stop, a lease, the timeout for a site that starts something, and a commit.
 PAUSES = st.sampled_from([5.0, 0.0, 0.1, 0.5, 1.0, 15.0, 30.0, 45.0, 80.0, 320.0])
@@ -468,7 +468,7 @@ def test_engine_invariants_hold_for_random_event_orders(machine: type[AnyOrder])
     run_event_orders(machine, 20, 20261227)
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.timeout(1_800)
 @pytest.mark.parametrize("machine", rotate(MACHINES, 2, others=pytest.mark.soak))
 def test_search_finds_no_event_order_that_breaks_an_invariant(machine: type[AnyOrder]) -> None:

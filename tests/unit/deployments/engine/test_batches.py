@@ -26,7 +26,7 @@ from tests.support.deployments import factories
 from tests.support.runner import InlineRunner
 from workers.runner.job import build_attempt_fields
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from tests.support.deployments import factories
 from tests.support.deployments.behaviors import BehaviorSite, deploy, site
 
 __all__ = ["site"]
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 
 def send_command(site: BehaviorSite, identity: Identity, command: str, pk: str) -> dict[str, Any]:

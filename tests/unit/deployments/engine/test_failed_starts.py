@@ -18,7 +18,7 @@ from tests.support.deployments import factories
 from tests.support.deployments.arrays import TASK, Batch, ask
 from tests.support.web.people import People, people  # noqa: F401
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 @pytest.fixture

@@ -24,7 +24,7 @@ from node.models import Node, Reservation, Volume
 from tests.support.deployments import factories
 from tests.support.deployments.lost_nodes import Three, lose_for_good, start_deployment
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 
 def move(deployment: Deployment) -> Allocation:

@@ -20,7 +20,7 @@ from node.workers.services import mark_node_offline
 from tests.support.deployments import factories, updates
 from tests.support.deployments.lost_nodes import LATE, mark_lost, mark_lost_long_ago, start_deployment
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 
 def test_instance_is_redeployed_after_the_lease_of_its_machine_expires(

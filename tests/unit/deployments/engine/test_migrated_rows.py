@@ -25,7 +25,7 @@ from tests.support.deployments.factories import (
     submit_ensemble,
 )
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 BEFORE = ("deployments", "0046_weight")
 FAR = "did:key:z6MkFar"
@@ -299,7 +299,7 @@ def earlier_tables() -> Iterator[Apps]:
 
 @pytest.mark.timeout(600)
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.long
+@pytest.mark.release
 def test_engine_continues_from_every_state_of_release_0_2(subtests: pytest.Subtests) -> None:
     here, far, owner = make_node(), make_node(), make_owner()
     Node.objects.filter(pk=far.pk).update(site=FAR)

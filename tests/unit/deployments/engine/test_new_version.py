@@ -23,7 +23,7 @@ from node.outside import OUTSIDE
 from tests.support.deployments import factories
 from tests.support.reports import report_prepared
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 PORT = {"ports": [{"public": 18080, "private": 80, "allocation": "web"}]}
 DATA = {"type": "local", "src": "data", "mount_destination": "/data"}
 

@@ -27,7 +27,7 @@ from tests.support.node.messaging import LocalSite
 from workers.runner import job
 from workers.runner.job import InstanceWork, build_attempt_fields
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 PassTime = Callable[[float], None]
 
 

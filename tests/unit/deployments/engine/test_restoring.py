@@ -33,7 +33,7 @@ from tests.support.deployments.fake_provider import (
 )
 from tests.support.node.messaging import LocalSite
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 LIMIT_S = 60.0
 
 

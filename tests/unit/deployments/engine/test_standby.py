@@ -38,7 +38,7 @@ from tests.support.deployments.updates import (
     run_worker_step,
 )
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 DATA = [{"type": "local", "src": "rows", "mount_destination": "/rows"}]
 
 

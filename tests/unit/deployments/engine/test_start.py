@@ -17,7 +17,7 @@ from tests.support.deployments import factories
 from tests.support.deployments.behaviors import BehaviorSite, site
 
 __all__ = ["site"]
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 
 def start(site: BehaviorSite, pk: str, *names: str, who: Identity | None = None) -> dict[str, Any]:

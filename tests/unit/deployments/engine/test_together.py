@@ -23,7 +23,7 @@ from tests.support.deployments.updates import (
 )
 from tests.support.reports import get_due_instance, report_prepared
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 ALICE = {"actor": "", "name": "alice"}
 
 

@@ -19,7 +19,7 @@ from tests.support.deployments.updates import (
     run_until_settled,
 )
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 
 @pytest.fixture(autouse=True)

@@ -5,7 +5,7 @@ import pytest
 from bench.sim.homes import OUTAGES, Homes
 from tests.support.examples import get_search_seed
 
-pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.ci, pytest.mark.release, pytest.mark.timeout(1800)]
 
 
 def test_every_task_finishes_once_and_no_service_stays_down():

@@ -32,7 +32,7 @@ from tests.support.deployments.offline_sites import switch_off
 __all__ = ["machine"]
 pytestmark = [
     pytest.mark.usefixtures("machine"),
-    pytest.mark.slow,
+    pytest.mark.ci,
     pytest.mark.django_db(transaction=True, databases=["default", "nonces"]),
 ]
 

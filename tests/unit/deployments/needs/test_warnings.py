@@ -27,7 +27,7 @@ from tests.support.deployments.updates import make_service, make_service_ensembl
 from tests.support.deployments.warnings import collect_warnings, decline_command
 
 __all__ = ["site", "unmeasured"]
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 SLEEPER = "the sleeping deployment lab of alice: "
 
 

@@ -15,7 +15,7 @@ from node.machine.rules.gpu_state import find_gpu_states
 from node.machine.rules.hardware import GpuUse
 from node.machine.rules.resources import Gpu
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 LIVE = {"X-Live": "1"}
 
 

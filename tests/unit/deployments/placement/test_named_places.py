@@ -26,7 +26,7 @@ from tests.support.deployments.fake_provider import (
 from tests.support.node.fake_site import FakeSite
 from tests.support.node.messaging import LocalSite
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
 def write_ensemble(kind: str = "service", node: dict[str, Any] | None = None, **root: Any) -> str:

@@ -31,7 +31,7 @@ from tests.support.deployments import factories
 from tests.support.deployments.fake_orchestrator import ID, FakeOrchestrator
 from workers.runner.request import build_work_order
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 
 def refused(code: str) -> Any:

@@ -52,7 +52,7 @@ from workers.remote.results import request_version
 
 __all__ = ["pair"]
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 ANN = {"actor": "did:key:zAnn", "name": "ann"}
 
 

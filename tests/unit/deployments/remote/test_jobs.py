@@ -47,7 +47,7 @@ from tests.support.deployments.factories import parse_or_refuse
 from tests.support.deployments.fake_orchestrator import ID, allocate, commit
 from workers.runner.request import build_work_order
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 WANTED = Wanted(wanted=True)
 
 

@@ -13,7 +13,7 @@ from tests.support.deployments.billing import DAY, HOUR, machine, read_meter
 from tests.support.deployments.offline_sites import stay_on, sweep
 
 __all__ = ["machine"]
-pytestmark = [pytest.mark.django_db, pytest.mark.slow]
+pytestmark = [pytest.mark.django_db, pytest.mark.ci]
 
 
 @pytest.fixture

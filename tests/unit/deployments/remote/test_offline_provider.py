@@ -43,7 +43,7 @@ from workers.remote import logs
 from workers.tasks import monitor
 
 __all__ = ["machine"]
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 DIGEST = "c" * 64
 
 

@@ -42,7 +42,7 @@ from tests.support.deployments.fake_provider import (
 from tests.support.node.messaging import LocalSite
 from workers.tasks import sites
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
 def test_remote_deployment_is_placed_committed_allocated_and_tracked(

@@ -18,7 +18,7 @@ from tests.support.deployments import factories
 from tests.support.deployments.fake_orchestrator import FakeOrchestrator
 from workers.runner.job import build_attempt_fields
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 BAR = ProgressBar(at=datetime(2026, 1, 1, tzinfo=UTC), description="Epoch 3", done=4, total=10, percent=40)
 
 

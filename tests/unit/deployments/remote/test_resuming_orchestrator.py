@@ -52,7 +52,7 @@ from workers.storage.results.store import ResultsStore
 from workers.tasks import streams
 
 __all__ = ["machine"]
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 FIRST, SECOND = "c" * 64, "d" * 64
 EVICTED = {"status": "terminated", "wanted": False, "given_back": "taken back", "paused": True}
 EVICTED |= {"interruption": "evicted", "execution_id": "first"}

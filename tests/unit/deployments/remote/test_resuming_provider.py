@@ -25,7 +25,7 @@ from workers.runner.request import build_work_order
 from workers.tasks import sites
 
 __all__ = ["machine"]
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 JOB = factories.make_allocation(
     executor="docker", execution={"type": "docker", "image": "a"}, results=["out"]
 )

@@ -20,7 +20,7 @@ from tests.support.deployments import factories
 from tests.support.deployments.fake_orchestrator import ID, FakeOrchestrator
 from tests.support.deployments.updates import make_service, make_service_ensemble, run_until_settled
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 
 def running(node: Node, other: Identity, **services: dict[str, Any]) -> FakeOrchestrator:

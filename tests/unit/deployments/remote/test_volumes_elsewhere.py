@@ -43,7 +43,7 @@ from tests.support.deployments.fake_provider import (
 )
 from tests.support.node.messaging import LocalSite, Sender
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 across = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
 

@@ -34,7 +34,7 @@ from tests.support.deployments import factories
 from tests.support.deployments.fake_orchestrator import ID, FakeOrchestrator, allocate, commit
 from tests.support.reports import report_prepared
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 
 def rows() -> list[Any]:

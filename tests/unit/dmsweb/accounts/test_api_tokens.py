@@ -15,7 +15,7 @@ from dmsweb.accounts.roles import assign_role, require_can_grant, save_role
 from dmsweb.accounts.services import set_user_active
 from dmsweb.accounts.token.services import create_api_token, revoke_api_token
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 LIST = "/dms/node/deployment/list"
 STATUS = "/dms/node/deployment/status"

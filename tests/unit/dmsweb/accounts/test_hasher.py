@@ -18,7 +18,7 @@ from dmsweb.accounts.password import hasher
 from dmsweb.accounts.password.hasher import Hasher, HashProcess, count_hash_slots, run_hash_request
 from tests.support.web.people import PASSWORD
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 # The least that OWASP asks for Argon2id, in KiB, for each number of passes.
 LEAST = {1: 47_104, 2: 19_456, 3: 12_288, 4: 9_216, 5: 7_168}

@@ -26,7 +26,7 @@ from dmsweb.accounts.services import create_login_link
 from node.actors import invocation
 from tests.support.web.people import PASSWORD
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 BOB = {"login": "bob", "password": PASSWORD}
 

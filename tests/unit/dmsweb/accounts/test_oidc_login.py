@@ -21,7 +21,7 @@ from tests.support.identity_provider import KEY_ID, run_identity_provider
 from tests.support.web.oidc_login import BACK, START, log_in, start_login
 from tests.support.web.people import PASSWORD
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 LOGOUT = "/account/oidc/oidc/logout/"
 

@@ -25,7 +25,7 @@ from node.notice.models import Channel
 from tests.support.deployments.updates import make_service
 from tests.support.web.published_service import PublishedService
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 DEPLOYMENT = "/dms/node/deployment"
 WEB = {"EnsembleID": "bob/shop", "AllocationName": "web", "Port": 80}
 PUBLIC_KEY = "A" * 42 + "E="

@@ -33,7 +33,7 @@ from dmsweb.celery import app
 from node.actors import invocation
 from workers.runtime.schedule import BEAT_SCHEDULE
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 OLD = ("/public", "/dms/node/deployment", "/dms/node/allocation")
 NEW = "/dms/node/deployment/new"

@@ -23,7 +23,7 @@ from tests.support.deployments.updates import make_service_ensemble, run_until_s
 from tests.support.web.proxied_service import Service, run_site_with_service
 from tests.support.web.published_service import PublishedService
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True)]
 WEB = {"EnsembleID": "bob/shop", "AllocationName": "web", "Port": 80}
 
 

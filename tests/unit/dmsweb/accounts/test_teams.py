@@ -17,7 +17,7 @@ from dmsweb.accounts.services import create_user
 from dmsweb.sockets.live import filter_allowed_groups
 from node.actors import invocation
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 SHUTDOWN = "/dms/node/deployment/shutdown"
 STATUS = "/dms/node/deployment/status"

@@ -30,7 +30,7 @@ from tests.support.node.fake_site import FakeSite
 from tests.support.node.messaging import LocalSite, Sender, create_local_site
 from tests.support.web.people import Dms
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases=["default", "nonces"], transaction=True)]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(databases=["default", "nonces"], transaction=True)]
 THIRD = encode_did_key(ORG.public)
 
 

@@ -11,7 +11,7 @@ from dmsweb.accounts.token.services import create_api_token
 from node.actors.rules.envelope import Envelope
 from tests.support.node.messaging import NS, Sender, create_local_site, parse_reply
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from dmsweb.api.limits import BodyLimit
 from node.actors.registry import REGISTRY
 from tests.support.node.messaging import create_local_site
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(databases=["default", "nonces"])]
 PROBLEM = "application/problem+json"
 COMMITTED = Path(__file__).parents[4] / "docs" / "openapi.json"
 

@@ -20,7 +20,7 @@ from tests.support.web.people import People
 from tests.support.web.rest import JOB, TASK, ApiClient, create_lent_node
 from workers.storage.files.tar_upload import TarUpload
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases="__all__")]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(databases="__all__")]
 
 
 def upload_folder(people: People, folder: Path, files: dict[str, str]) -> str:

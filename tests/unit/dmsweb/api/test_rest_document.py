@@ -20,7 +20,7 @@ from django.test import Client
 from schemathesis import GenerationMode
 from schemathesis.specs.openapi import checks
 
-from tests.support.examples import get_search_length, get_search_seed, is_full_run, is_soak
+from tests.support.examples import get_search_length, get_search_seed, is_soak
 from tests.support.require import ROOT
 from tests.support.rotation import rotate
 from tests.support.web.access_matrix import roll_back_changes
@@ -31,7 +31,7 @@ from tests.support.web.generated_requests import (
     read_body,
 )
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases="__all__")]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(databases="__all__")]
 DOCUMENT = json.loads((ROOT / "docs" / "openapi.json").read_text(encoding="utf-8"))
 CHECKS = [
     checks.status_code_conformance,
@@ -223,7 +223,7 @@ def test_requests_that_once_caused_server_errors_are_handled(judge: Judge, opera
     assert judge.statuses.total() > 50
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_boundary_values_cause_no_server_error(judge: Judge, some_operations: list[Any]) -> None:
     asked = []
     for operation in some_operations:
@@ -237,7 +237,7 @@ def test_boundary_values_cause_no_server_error(judge: Judge, some_operations: li
     assert judge.told() == "", judge.told()
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize("mode", list(GenerationMode))
 @pytest.mark.sqlite
 def test_generated_requests_cause_no_server_error(
@@ -255,7 +255,7 @@ def test_generated_requests_cause_no_server_error(
 def _generate(judge: Judge, operation: Any, mode: GenerationMode) -> None:
     @hypothesis.seed(SEED)
     @hypothesis.settings(
-        max_examples=30 if is_full_run() else 2,
+        max_examples=30 if is_soak() else 2,
         database=None,
         phases=[hypothesis.Phase.generate],
         suppress_health_check=list(hypothesis.HealthCheck),

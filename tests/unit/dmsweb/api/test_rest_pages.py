@@ -15,7 +15,7 @@ from tests.support.random_words import strip_random_words
 from tests.support.web.generated_requests import block_outside_access, create_rows_of_every_kind, read_body
 from tests.support.web.people import People
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases="__all__")]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(databases="__all__")]
 BROWSER = {"accept": "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8"}
 JAVA = "text/html, image/gif, image/jpeg, *; q=.2, */*; q=.2"
 

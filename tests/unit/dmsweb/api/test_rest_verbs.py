@@ -15,7 +15,7 @@ from node.volume.services import record_volume_mount
 from tests.support.web.people import People
 from tests.support.web.rest import TASK, ApiClient
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases="__all__")]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(databases="__all__")]
 
 
 def last_entry() -> tuple[str, str, str, dict[str, Any]]:

@@ -15,7 +15,7 @@ from tests.support.rows import create_instance_row
 from tests.support.web.people import People
 from tests.support.web.rest import JOB, ApiClient, create_lent_node
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases="__all__")]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(databases="__all__")]
 
 
 def deploy_on_lost_site(people: People) -> None:

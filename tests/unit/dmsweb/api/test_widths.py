@@ -16,7 +16,7 @@ from node.peers.rules.delivery import Unreachable
 from tests.support.services import wait_for
 from workers.transport.https import HttpsTransport
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 async def elsewhere(scope, receive, send):

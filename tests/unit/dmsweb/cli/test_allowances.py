@@ -22,7 +22,7 @@ from workers.runner.request import build_work_order
 
 __all__ = ["unmeasured"]
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 
 def mounting(source="/srv/media", **volume):

@@ -26,7 +26,7 @@ from node.models import Allowance, Node
 from tests.support.deployments import factories
 from tests.support.web.allowances import GIVE, ask, unmeasured  # noqa: F401
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 FILE = """
 services:
   proxy:

@@ -25,7 +25,7 @@ from tests.support.scripted_site import JOB_ID, RAW_ERROR, ScriptedSite, run_scr
 from tests.support.services import wait_for
 from workers.runtime import boot
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 TIMEOUT_S = 60
 RUN = ("run", "alpine", "true")
 ATTACH = f"deployments wait {JOB_ID} --attach"

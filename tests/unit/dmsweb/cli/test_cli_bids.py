@@ -10,7 +10,7 @@ from dmsweb.cli.deployment import lists, plan, show
 from dmsweb.cli.deployment.show import format_bid_fields, format_reason_sentence
 from tests.support.web.remote_rows import SpreadDeployment
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 @pytest.fixture

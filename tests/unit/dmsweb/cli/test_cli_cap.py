@@ -26,7 +26,7 @@ from tests.support.node.messaging import create_local_site
 from tests.support.web.people import Dms
 from workers.tasks import monitor
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 FRIEND = encode_did_key(PrivateKey.generate().public)
 PEERS = "/dms/node/peers"
 

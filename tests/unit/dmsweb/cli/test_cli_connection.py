@@ -20,7 +20,7 @@ from node.peers.services.endpoint import load_endpoint_settings
 from node.peers.services.peers import record_peer_failure, record_peer_seen
 from tests.support.endpoint_status import OWN_ADDRESS, build_link_of_home_site
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("endpoint")]
+pytestmark = [pytest.mark.ci, pytest.mark.usefixtures("endpoint")]
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from dmsweb.setup.upgraded import SIGNS
 from node.models import Image, Peer
 from tests.support.deployments import factories
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 COMPOSE = "name: shop\nservices:\n  web:\n    image: web:${TAG}\n"
 

@@ -22,7 +22,7 @@ from dmsweb.cli.run.schedule_lines import SCHEDULES
 from tests.support.deployments.secrets import make_ensemble_with_secrets
 from tests.support.web.remote_rows import SpreadDeployment
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 # Each way to write an option of `run`, with the parameter that it sets and its value.
 OPTIONS = [

@@ -14,7 +14,7 @@ from dmsweb.cli.help.table import COMMANDS
 from dmsweb.cli.main import run
 from tests.support.scripted_site import run_scripted_site
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 ROOT = Path(__file__).resolve().parents[4]
 HELLO = str(ROOT / "examples" / "hello.yaml")

@@ -21,7 +21,7 @@ from dmsweb.cli.main import run
 from dmsweb.cli.rights.actor import _iter_field_rows, parse_behavior_request
 from node.machine.behaviors import OnboardRequest
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 ROOT = Path(__file__).resolve().parents[4]
 HELLO = str(ROOT / "examples" / "hello.yaml")

@@ -18,7 +18,7 @@ from dmsweb.cli.help.text import (
 from dmsweb.cli.main import cli, run
 from dmsweb.pages.navigation import SECTIONS
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 ROOT = click.Context(cli, info_name="dms")
 

@@ -15,7 +15,7 @@ from tests.support import ledger_cli
 from tests.support.node.messaging import create_local_site
 from tests.support.web.people import Dms
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 FRIEND = encode_did_key(PrivateKey.generate().public)
 PEERS = "/dms/node/peers"
 

@@ -23,7 +23,7 @@ from node.actors.rules.envelope import Envelope
 from tests.support import ledger_cli
 from tests.support.node.messaging import DAY_NS, NS, LocalSite, create_local_site, parse_reply
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
 class Local(Session):

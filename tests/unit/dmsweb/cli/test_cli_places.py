@@ -23,7 +23,7 @@ from node.image.models import Image
 from node.models import Node
 from tests.support.deployments import factories
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 @pytest.fixture

@@ -37,7 +37,7 @@ from tests.support.deployments.updates import make_service, make_service_ensembl
 from tests.support.random_words import strip_random_words
 from tests.support.require import require
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 ROUTER_KEY = generate_wireguard_keys()[1]
 
 

@@ -33,7 +33,7 @@ from tests.support.web.remote_rows import SpreadDeployment
 from workers.streams import stream_requests
 from workers.streams.log import source
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 # A request that names the allocation, for each behavior that answers with its id.
 ASKED: dict[str, dict[str, Any]] = {

@@ -14,7 +14,7 @@ from dmsweb.cli.common.reset_option import SETTING_BY_OPTION, build_reset_fields
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.main import run
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 class Terminal(io.StringIO):

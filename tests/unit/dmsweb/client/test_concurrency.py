@@ -94,7 +94,7 @@ def test_forked_process_opens_its_own_connection(client: Client) -> None:
     assert client.invoke("/echo")["port"] == parent_port
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_clients_jobs_and_failures_can_be_passed_between_processes(client: Client) -> None:
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as processes:
         jobs = list(processes.map(Client.get, repeat(client), ["first", "second"], timeout=TIMEOUT_S))

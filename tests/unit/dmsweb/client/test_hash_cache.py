@@ -27,7 +27,7 @@ from tests.support.storage.upload_site import Played, folder
 from workers.storage.files.store import BundleStore
 
 __all__ = ["folder"]
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 class Laptop:

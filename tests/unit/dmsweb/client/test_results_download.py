@@ -27,7 +27,7 @@ from dmsweb.home import Home
 
 A, B, C, D = (random.Random(seed).randbytes(BUNDLE_CHUNK_BYTES) for seed in range(4))
 TOP = {"path": ".", "type": "folder", "mode": 0o755}
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 class FakeSite:

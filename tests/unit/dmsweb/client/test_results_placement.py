@@ -19,7 +19,7 @@ from workers.storage.browse.tree import FileOperationError
 
 OTHER_JOB = "f" * 64
 Capture = pytest.CaptureFixture[str]
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from dmsweb.client.script.script_run import ScriptOptions, ScriptRun
 from dmsweb.client.transport import Transport
 from tests.support.folders import list_sent_files, write_files
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 URL = "http://127.0.0.1:9"
 PACKAGES = '[project]\nname = "lab"\ndependencies = ["six"]\n'

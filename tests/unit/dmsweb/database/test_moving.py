@@ -25,7 +25,7 @@ from tests.support.migrated_databases import copy_into_home
 from tests.support.require import ROOT
 from tests.support.services import run_postgres
 
-pytestmark = [pytest.mark.slow, pytest.mark.sqlite]
+pytestmark = [pytest.mark.ci, pytest.mark.sqlite]
 
 ROWS = 3
 MANY = 2**40  # the number of a row that was deleted, which no later row may get
@@ -145,7 +145,7 @@ def move(aliases: dict[str, str]) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True)
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_sqlite_import_copies_every_row_unchanged_or_nothing(aliases):
     event = next(model for model in TABLES if model._meta.label == "node.NodeEvent")
     peer = next(model for model in TABLES if model._meta.label == "node.Peer")

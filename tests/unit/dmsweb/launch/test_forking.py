@@ -12,7 +12,7 @@ import pytest
 from dmsweb.launch.processes.forking import ForkServerClient
 from tests.support.require import ROOT
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 LOADED = """
 import os, socket

@@ -10,7 +10,7 @@ from capabilities.config.numbers import NUMBERS
 from dmsweb.launch.processes.child import ProcessRecipe, SupervisedProcess
 from tests.support.services import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def child(tmp_path: Path, code: str, *, keys: bool = False) -> SupervisedProcess:

@@ -15,7 +15,7 @@ import pytest
 from dmsweb.launch.control import StartingSupervisor
 from dmsweb.launch.processes.readiness import WINDOW_S, ActivitySampler
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 @pytest.fixture

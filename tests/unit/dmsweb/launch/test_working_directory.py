@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.require import ROOT
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 LOAD_WORKER = "from dmsweb.celery import app; app.loader.import_default_modules()"
 
 

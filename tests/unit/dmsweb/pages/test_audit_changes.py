@@ -25,7 +25,7 @@ from node.actors.invocation import invoke
 from node.actors.registry import REGISTRY
 from node.models import Node
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 # What is written by workers, in masses, or says itself what happened.
 NOT_RECORDED = {

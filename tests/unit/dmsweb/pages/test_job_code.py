@@ -46,7 +46,7 @@ from workers.storage.results.store import ResultsStore, open_version
 
 __all__ = ["executors_and_no_probe"]
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 PROJECT = {"train.py": "rate = 1\n", "conf/model.yaml": "depth: 2\n", "notes.txt": "first"}
 FIXED = PROJECT | {"train.py": "rate = 2\n"}
 PINS = Pins("inputs", "3.12.8", {"numpy": "2.2.1", "torch": "2.9.1+cpu", "own": "1", "nvidia-cublas": "12"})

@@ -31,7 +31,7 @@ from tests.support.folders import list_sent_files, write_files
 from tests.support.storage.file_store import upload_folder
 from tests.support.web.deployment_form import NEW, get_main_allocation, make_form_data
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 @pytest.fixture

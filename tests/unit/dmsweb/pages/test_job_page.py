@@ -12,7 +12,7 @@ from tests.support.deployments import factories
 from tests.support.web.deployments import end_deployment, start_deployment
 from tests.support.web.html import extract_main, extract_text
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from deployments.models import AllocationSample, Charge
 from tests.support.web.deployments import start_deployment
 from tests.support.web.html import extract_main, extract_text
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 MIB, GIB = 1 << 20, 1 << 30
 
 

@@ -8,7 +8,7 @@ from capabilities.services import revoke_issued_tokens
 from dmsweb.accounts.roles import assign_role
 from dmsweb.accounts.services import list_accounts, set_user_active
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def list_lapses() -> dict[str, str]:

@@ -18,7 +18,7 @@ from tests.support.rows import create_instance_row
 from tests.support.web.arrays import create_array, executors_and_no_probe
 from tests.support.web.deployments import submit_job
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 __all__ = ["executors_and_no_probe"]
 

@@ -16,7 +16,7 @@ from deployments.services.timeline import record_timeline_event
 from deployments.statements.attempts import ServiceStarted
 from tests.support.statements import AWKWARD_NAMES, build_random_statement
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def test_any_name_survives_the_capital_letter_in_every_kind_of_statement():

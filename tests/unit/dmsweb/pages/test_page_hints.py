@@ -15,7 +15,7 @@ from dmsweb.pages.wording.rules.commands import PAGES, HintCommand, split_hint_c
 from node.machine.rules.ledger import build_not_onboarded_refusal
 from tests.support.web.hints import HOLE, SOURCE_PACKAGES, find_command_fault, list_user_texts
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def anything(path: str, deployment: str) -> bool:

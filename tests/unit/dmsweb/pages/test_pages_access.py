@@ -10,7 +10,7 @@ from dmsweb.accounts.services import create_login_link
 from dmsweb.accounts.token.services import create_api_token
 from node.machine.views import TAB_ICONS
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 PAGES = [
     "/",

@@ -22,7 +22,7 @@ from node.models import Node, Reservation, Volume
 from tests.support.deployments import factories
 from tests.support.deployments.factories import GIB
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 OURS = ("accounts", "capabilities", "node", "deployments", "workers", "pages")
 MODELS = [model for label in OURS for model in apps.get_app_config(label).get_models()]

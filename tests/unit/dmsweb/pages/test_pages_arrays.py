@@ -26,7 +26,7 @@ from workers.streams.log.storage import store_log_pieces
 
 __all__ = ["executors_and_no_probe"]
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def names(rows: Any) -> list[str]:

@@ -6,7 +6,7 @@ from django.utils import timezone
 from node.capability.rules.benchmark import VERSION, compute_hardware_hash
 from node.models import BenchmarkRun, Node
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 FORM = {
     "name": "lab-1",

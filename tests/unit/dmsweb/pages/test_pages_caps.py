@@ -21,7 +21,7 @@ from dmsweb.accounts.roles import assign_role, save_role
 from dmsweb.pages.rules import LONGEST_S, WIDTH, compute_lifetime_position
 from node.actors.invocation import invoke
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 PATH = "/lab/queue"  # no role holds it
 DAY = timedelta(days=1)

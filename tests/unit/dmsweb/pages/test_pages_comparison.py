@@ -34,7 +34,7 @@ from workers.storage.results.retention import expire_fetched_versions
 
 __all__ = ["executors_and_no_probe"]
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 API, PAGE = "/api/v1/comparison/", "/deployments/compare/"
 
 

@@ -10,7 +10,7 @@ from node.peers.rules.invitations import InvitationLink
 from node.peers.services.endpoint import load_endpoint_settings
 from tests.support.endpoint_status import OWN_ADDRESS, build_link_of_home_site
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("endpoint")]
+pytestmark = [pytest.mark.ci, pytest.mark.usefixtures("endpoint")]
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from node.outside import OUTSIDE
 from tests.support.deployments import factories
 from tests.support.web.deployments import make_service_ensemble, submit_service
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 @pytest.fixture(autouse=True)

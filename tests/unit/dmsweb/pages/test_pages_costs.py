@@ -26,7 +26,7 @@ from node.models import Notice, Peer
 from tests.support.deployments.billing import HOUR, PartnerSite, make_charged_span
 from tests.support.random_words import strip_random_words
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 ODD = '=cmd|"<b>x</b>'
 FORM = {
     "role": "requestor",
@@ -261,8 +261,8 @@ def charge_a_sweep(site, begin, count):
     "many",
     [
         2_000,
-        pytest.param(20_000, marks=[pytest.mark.long, pytest.mark.sqlite]),
-        pytest.param(100_000, marks=[pytest.mark.long, pytest.mark.soak]),
+        pytest.param(20_000, marks=[pytest.mark.release, pytest.mark.sqlite]),
+        pytest.param(100_000, marks=[pytest.mark.release, pytest.mark.soak]),
     ],
 )
 def test_large_monthly_statement_has_bounded_queries_and_memory(people, lab, many, form):

@@ -19,7 +19,7 @@ from node.outside import OUTSIDE
 from tests.support.web.deployment_form import NEW, SUMMARY, get_main_allocation, make_form_data
 from tests.support.web.deployments import make_service_ensemble, submit_service
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 DOWNLOAD = "/volumes/download/"
 TICKED_QUEUE = re.compile(r'name="queue"[^>]*checked')

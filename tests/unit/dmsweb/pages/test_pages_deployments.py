@@ -18,7 +18,7 @@ from node.models import Node
 from tests.support.deployments.factories import GIB, make_allocation, make_ensemble
 from tests.support.rows import create_instance_row
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 SOURCE = json.dumps(make_ensemble({"hello": make_allocation()}, metadata={"name": "from-the-editor"}))
 REASONS = [

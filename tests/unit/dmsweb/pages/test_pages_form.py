@@ -13,7 +13,7 @@ from node.models import Node, Reservation
 from node.outside import OUTSIDE
 from tests.support.web.deployment_form import NEW, SUMMARY, get_main_allocation, make_form_data
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 VALUE = "nobody may read this"
 

@@ -11,7 +11,7 @@ from dmsweb.accounts.roles import assign_role, save_role
 from dmsweb.middleware import SecurityPolicyMiddleware
 from dmsweb.pages.search import SHOWN
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def links(page: str, within: str) -> dict[str, str]:

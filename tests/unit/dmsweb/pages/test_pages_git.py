@@ -9,7 +9,7 @@ from workers.storage.files.git import fetch_git_commit
 from workers.storage.files.store import BundleStore
 from workers.storage.files.web import ALLOWED_VARIABLE
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 DOCKERFILE = "FROM dms.local/base:1\n"
 

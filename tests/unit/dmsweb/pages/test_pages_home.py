@@ -14,7 +14,7 @@ from dmsweb.accounts.roles import assign_role
 from dmsweb.pages.views import SHOWN
 from tests.support.rows import create_instance_row
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 LISTS = ["/", "/deployments/"]
 

@@ -11,7 +11,7 @@ from node.actors.invocation import invoke
 from node.models import Onboarding, Peer
 from tests.support.deployments import factories
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 
 def test_lending_shows_the_work_of_other_sites_against_the_offer(people, guest):

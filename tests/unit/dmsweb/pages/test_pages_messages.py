@@ -13,7 +13,7 @@ from node.outside import OUTSIDE
 from node.peers.services.outgoing import REVOKE
 from tests.support.web.remote_rows import create_known_site
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 PATH, ACT = "/peers/messages/", "/peers/messages/act/"
 

@@ -9,7 +9,7 @@ from node.models import Peer
 from node.outside import OUTSIDE
 from tests.support.node.fake_p2p_host import create_known_sites, install_fake_host, make_fake_host
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 @pytest.fixture(autouse=True)

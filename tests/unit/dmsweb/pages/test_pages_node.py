@@ -27,7 +27,7 @@ from tests.support.deployments.factories import GIB
 from tests.support.node.hardware import make_node
 from tests.support.random_words import strip_random_words
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 class Machine:

@@ -12,7 +12,7 @@ from node.outside import OUTSIDE
 from node.peers.services.peers import upsert_peer
 from tests.support.node.fake_site import FakeSite
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 @pytest.fixture(autouse=True)

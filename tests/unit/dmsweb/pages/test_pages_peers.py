@@ -13,7 +13,7 @@ from node.peers.rules.invitations import InvitationLink
 from node.peers.services.peers import upsert_peer
 from tests.support.node.fake_site import FakeSite
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 @pytest.fixture(autouse=True)

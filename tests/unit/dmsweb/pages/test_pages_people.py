@@ -8,7 +8,7 @@ from dmsweb.accounts.models import User
 from dmsweb.accounts.roles import assign_role, get_role, get_role_name, save_role
 from dmsweb.accounts.services import list_accounts
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def test_people_page_requires_the_user_list_capability(people):

@@ -15,7 +15,7 @@ from node.outside import OUTSIDE
 from tests.support.deployments.factories import make_allocation, make_ensemble, submit_ensemble
 from tests.support.random_words import strip_random_words
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 LAB = {"amount": "0", "currency": "EUR", "core": "0.02", "memory": "0.04"}
 # Two times half a core and a quarter of a GiB.
 TREE = make_ensemble({"one": make_allocation("service"), "two": make_allocation("service")})

@@ -20,7 +20,7 @@ from node.outside import OUTSIDE
 from tests.support.deployments.factories import make_allocation, make_ensemble, parse_or_refuse
 from tests.support.web.remote_rows import create_known_site
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 PAGE = "/jobs/requests/"
 

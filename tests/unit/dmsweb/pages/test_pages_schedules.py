@@ -14,7 +14,7 @@ from deployments.rules.states import RunState
 from deployments.statements.schedule_runs import PreviousRunUnfinished
 from tests.support.deployments import factories
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases="__all__")]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(databases="__all__")]
 TASK = factories.make_ensemble({"hello": factories.make_allocation()}, metadata={"name": "<b>nightly"})
 
 

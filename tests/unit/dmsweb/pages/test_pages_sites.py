@@ -32,7 +32,7 @@ from node.models import ShownToken
 from tests.support.deployments.factories import GIB
 from tests.support.web.remote_rows import SpreadDeployment, create_known_site, create_remote_node
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 @pytest.fixture

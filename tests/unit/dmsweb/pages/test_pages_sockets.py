@@ -16,7 +16,7 @@ from tests.support.rows import create_instance_row
 from tests.support.web.moved_deployment import create_moved_deployment
 from tests.support.web.socket_client import PATIENCE_S, Socket, format_cookies
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True)]
 ORIGIN = (b"origin", b"http://localhost")
 
 

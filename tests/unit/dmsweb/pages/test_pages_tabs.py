@@ -19,7 +19,7 @@ from node.outside import OUTSIDE
 from tests.support.web.deployments import end_deployment, start_deployment
 from tests.support.web.html import extract_main, extract_text
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 BROWSER = {"Accept": "text/html,*/*;q=0.8"}
 

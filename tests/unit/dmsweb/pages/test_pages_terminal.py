@@ -12,7 +12,7 @@ from deployments.models import Allocation
 from node.models import Node
 from tests.support.rows import create_instance_row
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ from tests.support.deployments.arrays import ask
 from tests.support.web.arrays import create_array, executors_and_no_probe, get_array_url
 from tests.support.web.deployments import submit_job
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 __all__ = ["executors_and_no_probe"]
 

@@ -14,7 +14,7 @@ from dmsweb.accounts.models import ApiToken, PersonInvitation, User
 from node.models import Invitation
 from node.outside import OUTSIDE
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 FORM = {"csrfmiddlewaretoken": "x"}
 
 

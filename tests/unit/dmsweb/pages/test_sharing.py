@@ -11,7 +11,7 @@ from dmsweb.sockets.live import filter_allowed_groups
 from node.actors import invocation
 from node.pages import live
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 SHARE = "/dms/node/deployment/share"
 SHUTDOWN = "/dms/node/deployment/shutdown"

@@ -16,7 +16,7 @@ from tests.support.deployments.updates import make_service_ensemble, run_until_s
 from tests.support.web.proxied_service import OK, Service, run_site_with_service
 from tests.support.web.published_service import PublishedService
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True)]
 FOR_ALL = b"HTTP/1.1 200 OK\r\nAccess-Control-Allow-Origin: *\r\nContent-Type: text/html\r\nContent-Length: 2\r\n\r\nok"
 CALL = """(url) => fetch(url, {method: "PUT", credentials: "include", headers: {"X-Mine": "1"}})
     .then(async (answer) => `${answer.status} ${await answer.text()}`, () => "refused")"""

@@ -19,7 +19,7 @@ from tests.support.deployments.updates import make_service as described
 from tests.support.web.proxied_service import OK, Service, run_curl, run_site_with_service
 from tests.support.web.published_service import PublishedService
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 HEAD = b"HTTP/1.1 200 OK\r\n"
 CHUNKED = HEAD + b"Transfer-Encoding: chunked\r\n"

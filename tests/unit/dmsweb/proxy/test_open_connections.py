@@ -56,7 +56,7 @@ from tests.unit.dmsweb.open_connections import (
     serving,
 )
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True)]
 # Each connection: its kind, and the route or module that serves it.
 SERVED_BY = {
     "live page": "ws/live/",

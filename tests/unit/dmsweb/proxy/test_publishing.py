@@ -18,7 +18,7 @@ from node.actors.invocation import invoke
 from tests.support.deployments.factories import make_allocation, make_ensemble
 from tests.support.deployments.updates import run_until_settled
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 SOURCE = json.dumps(make_ensemble({"web": make_allocation("service")}, metadata={"name": "notebook"}))
 WORDS = "everybody can open port 80 of web without a login"

@@ -15,7 +15,7 @@ from tests.support.deployments.updates import make_service, run_until_settled
 from tests.support.web.published_service import PublishedService, make_visitor, run_sync
 from workers.streams.connection import replicas
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True)]
 STOP_FIRST = {"order": "stop-first"}
 
 

@@ -24,7 +24,7 @@ from tests.support.web.published_service import make_visitor, run_sync
 from tests.support.web.socket_client import Socket
 from workers.streams.connection import replicas
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True)]
 PAGE = {"accept": "text/html", "sec-fetch-dest": "document"}
 TAB = {"sec-fetch-dest": "empty", "sec-fetch-site": "same-origin"}
 

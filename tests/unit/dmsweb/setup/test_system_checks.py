@@ -13,7 +13,7 @@ from dmsweb.setup.web import WebProcess
 from node.models import Node
 from tests.launcher.django_runner import Runner
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 with_tables = pytest.mark.django_db(databases=["default", "nonces"], transaction=True)
 

@@ -30,7 +30,7 @@ from tests.support.identity_provider import run_identity_provider
 from tests.support.services import find_free_port
 from tests.support.web.oidc_login import log_in
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 PASSWORD = "a password for the mail"
 

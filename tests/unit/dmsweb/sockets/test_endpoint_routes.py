@@ -14,7 +14,7 @@ from tests.support.node.messaging import Sender, create_local_site
 from tests.support.web.socket_client import PATIENCE_S, Socket
 from workers.iroh.control import SENDER_HEADER, UNKNOWN_SENDER, format_known_sender
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 KNOWN_SENDER = format_known_sender("ab" * 32)
 INVOKE_PATH = "/api/v1/actor/invoke"
 

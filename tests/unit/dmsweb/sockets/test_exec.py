@@ -35,7 +35,7 @@ from tests.support.web.socket_client import PATIENCE_S, Socket, format_cookies
 from workers.streams import terminals
 from workers.streams.ssh_logins import end_revoked_ssh_logins
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True), pytest.mark.asyncio]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True), pytest.mark.asyncio]
 SSH = list(SshCommand("train").argv)
 HERE = (b"origin", b"http://localhost")
 

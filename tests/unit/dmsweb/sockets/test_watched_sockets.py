@@ -19,7 +19,7 @@ from node.pages.live import format_account_group
 from tests.support.web.people import PASSWORD
 from tests.support.web.socket_client import PATIENCE_S, Socket, format_cookies
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True)]
 ORIGIN = (b"origin", b"http://localhost")
 
 

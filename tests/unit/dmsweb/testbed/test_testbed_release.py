@@ -6,7 +6,7 @@ import pytest
 
 from dmsweb.testbed import release
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def test_a_release_cannot_overwrite_the_browser_libraries_of_the_checkout(tmp_path, monkeypatch):

@@ -23,7 +23,7 @@ from node.actors.rules.limits import ConcurrencyLimits
 from node.actors.rules.mailbox import Mailbox
 from tests.support.node.messaging import DAY_NS, NS, Sender, create_local_site, parse_reply
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 WAIT_S = 20
 
 

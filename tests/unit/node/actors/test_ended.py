@@ -21,7 +21,7 @@ from tests.support.node.invitations import accept_invitation, create_invitation,
 from tests.support.node.messaging import LocalSite
 from tests.support.node.pools import send_with_token
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 HELLO, WHO, CHECK, END = "/public/hello", "/test/who", "/dms/cap/check", "/dms/node/peers/end"
 HOUR_NS = 3600 * 10**9
 

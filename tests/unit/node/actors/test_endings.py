@@ -14,7 +14,7 @@ from tests.support.node.invitations import accept_invitation, create_invitation,
 from tests.support.node.messaging import LocalSite, Sender, parse_reply
 from workers.tasks.peers import announce_end
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
 def admit_site(here: LocalSite, name: str) -> FakeSite:

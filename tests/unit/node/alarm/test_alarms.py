@@ -30,7 +30,7 @@ from tests.support.tls_proxy import TlsProxy, run_tls_proxy
 from workers.probes import certificates
 from workers.tasks import monitor, peers
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 
 @pytest.fixture

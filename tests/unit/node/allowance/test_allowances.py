@@ -67,7 +67,7 @@ def test_suggested_allow_command_is_shell_quoted() -> None:
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.timeout(600)  # it takes most migrations back, and applies them again
-@pytest.mark.long
+@pytest.mark.release
 def test_migrated_allowances_apply_to_everybody() -> None:
     def migrated(name: str = "") -> None:
         executor = MigrationExecutor(connection)

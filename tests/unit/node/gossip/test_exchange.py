@@ -45,7 +45,7 @@ from tests.support.node.invitations import (
 )
 from tests.support.node.pools import admit_member, found_pool, send_gossip, send_with_token, sign_site_record
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 MOVED = "https://moved.example.org"
 
 

@@ -8,7 +8,7 @@ import pytest
 from capabilities.config.numbers import NUMBERS
 from node.gossip.rules.rounds import choose_newer_records, choose_partners
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 SEEDS = range(5)
 
 

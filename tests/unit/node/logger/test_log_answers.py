@@ -12,7 +12,7 @@ from node.logger.rules.settings import LoggerConfig
 from tests.support.elastic import Elastic, run_elastic
 from tests.support.services import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 ROOM = logging.getLogger("some.room")
 

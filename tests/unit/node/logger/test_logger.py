@@ -27,7 +27,7 @@ from tests.support.collector import Collector, run_collector
 from tests.support.node.hardware import make_node
 from tests.support.services import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def record(message: str, *args: Any, **extra: Any) -> logging.LogRecord:

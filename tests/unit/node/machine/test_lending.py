@@ -27,7 +27,7 @@ from node.selectors import read_row_resources
 from tests.support.examples import count_examples
 from tests.support.node.hardware import GIB, FixedProbe, make_node, make_usage
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 
 @pytest.fixture(autouse=True)

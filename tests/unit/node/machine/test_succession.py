@@ -29,7 +29,7 @@ from node.selectors import read_row_resources
 from tests.support.examples import count_examples
 from tests.support.node.hardware import CARD, GIB, FixedProbe, make_node, make_usage
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 ALL = Resources(200, 8 * GIB, 50 * GIB, (Gpu(),))
 SMALL = Resources(10, GIB, GIB)

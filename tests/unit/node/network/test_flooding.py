@@ -4,7 +4,7 @@ import pytest
 
 from bench.sim.flooding import KINDS, Flooded
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 @pytest.mark.parametrize("kind", KINDS)

@@ -9,7 +9,7 @@ from bench.sim.hours import Hours, Plan
 from bench.sim.sites import orchestrator
 from deployments.remote.rules import leases
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 SMALL = Plan(nodes=40, ensembles=12, hours=0.1, dying=0.1, away_s=120)
 

@@ -16,7 +16,7 @@ from deployments.placement.bids.rules.sampling import (
     start_tally,
 )
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 TEN_THOUSAND = [f"provider-{number}" for number in range(10_000)]
 

@@ -4,7 +4,7 @@ import pytest
 
 from bench.sim.sybils import sybils
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def test_existing_sybil_ids_get_only_their_proportional_share():

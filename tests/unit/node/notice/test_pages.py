@@ -11,7 +11,7 @@ from node.notice.selectors import format_notices_group
 from node.notice.services import notify_person
 from tests.support.node.notices import ask, raise_notice, run_worker
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 CHANNELS = "/notices/channels/"
 

@@ -27,7 +27,7 @@ from tests.support.receivers import HOST, WebhookReceiver
 from workers.notice.senders import send_to_channel
 from workers.storage.files.web import ALLOWED_VARIABLE
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 HOUR_S = 3600
 

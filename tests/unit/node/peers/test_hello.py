@@ -30,7 +30,7 @@ from node.peers.services.peers import upsert_peer
 from tests.support.node.fake_site import FakeSite, make_reachable
 from tests.support.node.messaging import Sender, create_local_site, parse_reply
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 NS = 1_000_000_000
 
 

@@ -29,7 +29,7 @@ from tests.support.node.invitations import (
 )
 from tests.support.node.messaging import Sender, parse_reply
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 CHECK = "/dms/node/peers/check"
 POOLED = (*BASE_CAPABILITIES, POOL)
 REMOTE = "https://gaming-pc.example:8765"

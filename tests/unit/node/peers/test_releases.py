@@ -18,7 +18,7 @@ from tests.support.node.fake_site import FakeSite
 from tests.support.node.invitations import accept_invitation, create_invitation, get_problem_code, invoke
 from tests.support.node.messaging import Sender, parse_reply
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 STATUS = "/public/status"
 TOO_OLD = (
     f"there runs release 0.5.0, which cannot work with a site of release {RELEASE}: "

@@ -22,7 +22,7 @@ from tests.support.tls_proxy import run_tls_proxy
 from workers.transport import https
 from workers.transport.https import HttpsTransport
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 # For what answers at once, unless the machine is busy with something else.
 PATIENCE_S = 30.0
 # The kernel drops each packet whose TTL is below this option of a socket. Python has no name for it.

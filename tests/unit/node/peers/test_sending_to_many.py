@@ -18,7 +18,7 @@ from node.peers.services.sending import PeerRequest, PeerResponse, ask_many, bui
 from tests.support.node.fake_site import FakeSite
 from tests.support.node.messaging import create_local_site
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
 class Street:

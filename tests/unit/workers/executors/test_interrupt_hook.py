@@ -8,7 +8,7 @@ import pytest
 
 from workers.executors.docker.python.installer.job_environment import install_interrupt_hook
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 SCRIPT = """
 import asyncio, os, signal, site, sys, time

@@ -12,7 +12,7 @@ import pytest
 from workers.executors.docker import engine as module
 from workers.executors.docker.engine import Engine
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 PROBE_S = 1.0
 FACTS = {"Version": "28.5.1", "ApiVersion": "1.41", "SecurityOptions": ["name=rootless"]}

@@ -14,7 +14,7 @@ from deployments.spec.ensemble.workload.model import Workload
 from workers.images import logins
 from workers.images.logins import RegistryAuth, find_workload_login, load_operator_login
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 SECRET = "S3cr3t"
 AUTH = {"auth": base64.b64encode(f"user:{SECRET}".encode()).decode()}

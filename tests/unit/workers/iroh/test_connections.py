@@ -11,7 +11,7 @@ import pytest
 from node.peers.rules.endpoint import ConnectionStatus, EndpointAddress
 from workers.iroh.connections import READY, SILENT_MARGIN_S, ConnectionManager, UnconfirmedRequestError
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 ADDRESS = EndpointAddress("b" * 64)
 PATIENCE_S = 60.0
 

@@ -19,7 +19,7 @@ from workers.p2p.loop.outside import SiteResponse, WantedPeer
 from workers.p2p.loop.storage import save_peer_scores
 
 links = pytest.importorskip("workers.p2p.loop.connections.links")
-pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
+pytestmark = [pytest.mark.ci, pytest.mark.xdist_group("libp2p")]
 
 
 def banning(path: Path, banned: RunningHost) -> Path:

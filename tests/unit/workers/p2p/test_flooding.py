@@ -20,11 +20,11 @@ from tests.support.services import wait_for
 from tests.support.site import ROOT
 
 gossip = pytest.importorskip("workers.p2p.loop.broadcasts.gossip")
-pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
+pytestmark = [pytest.mark.ci, pytest.mark.xdist_group("libp2p")]
 FLOOD_S, MEMORY_MIB = 20.0, 128
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_others_are_answered_while_two_peers_flood_and_both_are_banned_with_the_reason(monkeypatch):
     # A busy machine reads hardly more in a second than a neighbour may send in it.
     monkeypatch.setattr(gossip, "AdmissionLimits", functools.partial(gossip.AdmissionLimits, per_s=1.0))

@@ -40,7 +40,7 @@ StreamFailure = pytest.importorskip("libp2p.host.exceptions").StreamFailure
 main = pytest.importorskip("workers.p2p.loop.main")
 dialer = pytest.importorskip("workers.p2p.loop.connections.dialer")
 links = pytest.importorskip("workers.p2p.loop.connections.links")
-pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
+pytestmark = [pytest.mark.ci, pytest.mark.xdist_group("libp2p")]
 QUIC, TCP = 1, 0
 
 
@@ -273,7 +273,7 @@ def test_idontwant_is_sent_only_for_large_messages(monkeypatch):
         assert set(told) == {large}
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_peer_gains_score_for_answering_hello_and_forwarding_messages():
     with run_hosts() as make:
         here = make()
@@ -404,7 +404,7 @@ def test_only_connected_sites_are_kept_dialled_among_many_known_ones(
         assert first.peer_id in made[2]._wanted
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_many_unresponsive_peers_do_not_block_dialling_others(monkeypatch):
     many = replace(NUMBERS, p2p_dial_timeout_s=120.0, p2p_redials_at_once=128, p2p_wanted_look_s=0.2)
     monkeypatch.setattr(dialer, "NUMBERS", many)
@@ -436,7 +436,7 @@ def test_host_stopped_under_load_exits_without_an_error():
         ]
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_hosts_of_one_local_network_find_each_other():
     require("root")
     require("ip")

@@ -9,7 +9,7 @@ from node.peers.rules.delivery import Unreachable
 from tests.support.node.p2p_hosts import is_gossiping, run_hosts
 from tests.support.services import wait_for
 
-pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
+pytestmark = [pytest.mark.ci, pytest.mark.xdist_group("libp2p")]
 KEY, ANOTHER = "a1" * 32, "b2" * 32
 
 

@@ -19,7 +19,7 @@ from tests.support.services import find_free_port
 
 dns_resolver = pytest.importorskip("multiaddr.resolvers.dns")
 main = pytest.importorskip("workers.p2p.loop.main")
-pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
+pytestmark = [pytest.mark.ci, pytest.mark.xdist_group("libp2p")]
 NAME = "/dnsaddr/sites.example"
 
 
@@ -104,7 +104,7 @@ def failing_name_server(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         answering.join(10.0)
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.usefixtures("failing_name_server")
 def test_unresolvable_name_is_reported_and_does_not_end_the_host() -> None:
     with run_hosts() as make:

@@ -29,7 +29,7 @@ guarding = pytest.importorskip("workers.p2p.loop.broadcasts.reader")
 main = pytest.importorskip("workers.p2p.loop.main")
 routing = pytest.importorskip("workers.p2p.loop.dht")
 strangers = pytest.importorskip("tests.unit.workers.p2p.stranger")
-pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
+pytestmark = [pytest.mark.ci, pytest.mark.xdist_group("libp2p")]
 
 
 def answers(host, other):

@@ -22,7 +22,7 @@ yamux = pytest.importorskip("libp2p.stream_muxer.yamux.yamux")
 links = pytest.importorskip("workers.p2p.loop.connections.links")
 main = pytest.importorskip("workers.p2p.loop.main")
 streams = pytest.importorskip("workers.p2p.loop.connections.streams")
-pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
+pytestmark = [pytest.mark.ci, pytest.mark.xdist_group("libp2p")]
 
 
 def test_message_larger_than_the_flow_control_window_arrives() -> None:

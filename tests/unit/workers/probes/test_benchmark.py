@@ -14,7 +14,7 @@ from node.capability.rules.benchmark import FIGURE_LABELS
 from workers.probes import gpu_copies
 from workers.probes.benchmark import benchmark_machine
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 class NvmlError(Exception):

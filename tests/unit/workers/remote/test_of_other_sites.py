@@ -44,7 +44,7 @@ from workers.streams.terminals import AllocationTerminals
 
 __all__ = ["here", "row", "there"]
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
 def text(row: Allocation, **query: Any) -> bytes:

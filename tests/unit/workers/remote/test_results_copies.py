@@ -65,7 +65,7 @@ from workers.streams import site_download
 from workers.streams.terminals import AllocationTerminals
 
 __all__ = ["here", "row", "there"]
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 WEIGHTS = os.urandom(4 * BUNDLE_CHUNK_BYTES)
 
 

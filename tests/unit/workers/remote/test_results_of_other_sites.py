@@ -43,7 +43,7 @@ from workers.streams.log.storage import get_attempt_folder
 from workers.streams.terminals import AllocationTerminals
 
 __all__ = ["here", "row", "there"]
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
 @pytest.fixture

@@ -40,7 +40,7 @@ from workers.storage.results.store import ResultsStore, is_version_here
 from workers.streams.log.source import AllocationLogs
 
 __all__ = ["here", "row", "there"]
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 END = "/dms/node/peers/end"
 
 

@@ -19,7 +19,7 @@ from node.outside import OUTSIDE
 from node.pages import live
 from tests.support import runner as run
 from tests.support.deployments import factories
-from tests.support.examples import get_search_length, get_search_seed, is_full_run
+from tests.support.examples import get_search_length, get_search_seed, is_soak
 from tests.unit.workers.runner.crash.life import Life
 from tests.unit.workers.runner.crash.points import given_time, in_memory
 from tests.unit.workers.runner.crash.shapes import part
@@ -28,7 +28,7 @@ from workers.executors import registry
 from workers.runner import reconciliation, stop_actions
 
 # Its worlds are copies of a database in memory.
-pytestmark = [pytest.mark.slow, pytest.mark.sqlite]
+pytestmark = [pytest.mark.ci, pytest.mark.sqlite]
 LIVES = int(os.environ.get("DMS_CRASH_LIVES", get_search_length(9)))
 POINTS_MAX = int(os.environ.get("DMS_CRASH_POINTS", "4"))
 SEED = int(os.environ.get("DMS_CRASH_SEED", get_search_seed()))
@@ -95,7 +95,7 @@ def test_crash_at_any_step_loses_no_acknowledged_change(
     # A write outside a transaction would be a crash point too, but the steps that are tried here need none.
     hit.pop("a write", None)
     # One life does not meet every kind of moment.
-    assert set(hit) == KINDS if is_full_run() else set(hit) >= {"a commit", "a start", "a stop"}
+    assert set(hit) == KINDS if is_soak() else set(hit) >= {"a commit", "a start", "a stop"}
 
 
 @pytest.mark.django_db(transaction=True)

@@ -16,7 +16,7 @@ from tests.support.deployments import factories
 from workers.executors.base import Cause, Execution, ExecutionState
 from workers.runner import reconciliation, stop_actions, sync
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 DRAINS = {"drain_period": "5m"}
 

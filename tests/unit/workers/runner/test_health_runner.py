@@ -16,7 +16,7 @@ from workers.executors.base import Cause, ExecutorError
 from workers.runner.health import runner as module
 from workers.runner.health.runner import HealthCheckRunner, HealthWakeup
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True)]
 CHECK = {"type": "command", "exec": ["check"], "interval": "10s", "retries": 2}
 
 

@@ -22,7 +22,7 @@ from dmsweb.home import Home
 from workers.runtime import key_agent
 from workers.runtime.key_agent import KeyHolder
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 PASSPHRASE = "correct horse"
 KEYS = {"dms": KeyType.Ed25519, "org": KeyType.Secp256k1}

@@ -19,7 +19,7 @@ from tests.support.runner import InlineRunner
 from workers.runtime import leases
 from workers.runtime.leases import JobLeaseKeeper
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 LEASE_S = NUMBERS.job_lease_s
 STOP_S = NUMBERS.sites_sweep_s + NUMBERS.lapse_stop_grace_s
 

@@ -41,7 +41,7 @@ from workers.storage.results.browsing import open_results_terminal
 from workers.storage.results.builder import ResultsBuilder
 from workers.storage.results.store import ResultsStore
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def tree(root: Path) -> Tree:

@@ -10,7 +10,7 @@ from workers.storage.browse.program import delete_tree_path
 from workers.storage.browse.tree import FOLDER, FileOperationError, Tree, walk_bottom_up
 from workers.storage.files.removal import remove_folder
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from workers.storage.files.web import ALLOWED_VARIABLE
 
 __all__ = ["server"]
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def test_interrupted_download_resumes_and_is_shared_by_later_callers(tmp_path: Path, server: Server) -> None:

@@ -14,7 +14,7 @@ from tests.support.require import require
 from workers.storage.fetch.download import DownloadError
 from workers.storage.fetch.program import download_from_hub, download_from_s3, download_from_web
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 DATA = random.Random(1).randbytes(1 << 19)
 OWN = {

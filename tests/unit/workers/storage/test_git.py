@@ -16,7 +16,7 @@ from workers.storage.files.git import fetch_git_commit
 from workers.storage.files.store import BundleStore
 from workers.storage.files.web import ALLOWED_VARIABLE
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 LARGE = b"0123456789abcdef" * (BUNDLE_CHUNK_BYTES // 16) + b"end"
 

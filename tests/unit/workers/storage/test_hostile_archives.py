@@ -19,7 +19,7 @@ from tests.support.archives import make_archive
 from workers.storage.browse.tree import FOLDER, FileOperationError, Tree
 from workers.storage.browse.unpacker import unpack_into_tree
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def unpack(folder: Path, archive: io.BytesIO, only: str = "", **rules: Any) -> list[str]:

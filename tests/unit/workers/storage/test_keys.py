@@ -69,7 +69,7 @@ def test_former_keys_are_removed_and_those_of_people_and_other_services_stay() -
     assert rewritten == rewrite_logins(copies, rewritten) == f"{kept}ssh-rsa NEW dms:web\n"
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_last_key_is_removed_by_a_version_without_keys(db: None, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(OUTSIDE, "probe", None)
     node, owner = factories.make_node(), ensure_user_identity(create_user("root", admin=True))

@@ -20,7 +20,7 @@ from workers.storage.files.store import BundleStore
 from workers.storage.files.volume_merge import ensure_volume_folder, merge_bundle_into_volume
 from workers.storage.volume.folders import get_seed_path
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 USER = (7, 8)
 # Text by path. A text that begins with -> is a link, and / is an empty folder.

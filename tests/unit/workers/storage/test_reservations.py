@@ -32,7 +32,7 @@ from workers.storage.reservation.targets import UploadTarget
 from workers.storage.volume.folders import create_volume_folder, get_volume_folder
 from workers.storage.volume.services import VOLUME_METER
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 MIB = 1 << 20
 
 

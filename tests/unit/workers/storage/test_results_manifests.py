@@ -21,7 +21,7 @@ from tests.support.rows import make_spec_document
 from workers.storage.results.store import ResultsStore, open_version
 
 __all__ = ["here", "row", "there"]
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
 def store_folder(job: Allocation, folder: Path, files: dict[str, str]) -> str:

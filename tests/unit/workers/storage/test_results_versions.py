@@ -30,7 +30,7 @@ from workers.storage.results import conversion
 from workers.storage.results.store import ResultsStore
 from workers.streams.log.storage import RESULTS_ARCHIVE, get_attempt_folder, get_logs_root
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def store_version(folder, archive, **places):

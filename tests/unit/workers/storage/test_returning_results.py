@@ -25,7 +25,7 @@ from workers.storage.files.fetcher import BundleFetcher
 from workers.storage.files.small_files import iter_rebuilt_chunks
 from workers.storage.results.store import ResultsStore
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 RESULTS = {
     "a": os.urandom(SMALL_BYTES),
     "c": os.urandom(SMALL_BYTES),

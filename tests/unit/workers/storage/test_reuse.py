@@ -19,7 +19,7 @@ from workers.storage.files.store import BundleStore
 from workers.storage.files.trees import ensure_bundle_tree
 from workers.storage.volume.folders import get_owner_folder
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 CONTENT = os.urandom(3 << 19)
 ALICE, BOB = "a" * 16, "b" * 16
 

@@ -15,7 +15,7 @@ from workers.storage.browse.sftp import SftpServer
 from workers.storage.browse.space import Space
 from workers.storage.browse.tree import FOLDER, Tree
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 NAMES = [
     b"a",

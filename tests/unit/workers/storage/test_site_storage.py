@@ -48,7 +48,7 @@ from workers.streams.log.source import AllocationLogs
 from workers.streams.log.storage import RESULTS_ARCHIVE, store_log_pieces
 from workers.tasks.storage import convert_results
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 OWNER = "did:key:owner"
 LARGE = os.urandom(1_500_000)
 KEYS = dict(zip(("access_key", "secret_key"), S3_KEYS.values(), strict=True))

@@ -16,7 +16,7 @@ from workers.storage.transfer.dry_run import DryRun
 from workers.storage.transfer.passes import BATCH_BYTES
 from workers.storage.transfer.sync import LocalEndpoint, SyncPass
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def write_files(folder, *paths, text="1"):

@@ -20,7 +20,7 @@ from workers.storage.files import tar_upload
 from workers.storage.files.store import BundleStore
 from workers.storage.files.tar_upload import TarUpload
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 MIB = 1 << 20
 
 
@@ -35,7 +35,7 @@ def store(tmp_path: Path) -> BundleStore:
         "tar -c",
         "tar -cSz",
         "tar -cS --format=pax",
-        *(pytest.param(f"bsdtar {flags}", marks=pytest.mark.long) for flags in ("-c", "-cz")),
+        *(pytest.param(f"bsdtar {flags}", marks=pytest.mark.release) for flags in ("-c", "-cz")),
     ],
 )
 def test_archives_of_real_programs_arrive_whole(store: BundleStore, tmp_path: Path, command: str) -> None:

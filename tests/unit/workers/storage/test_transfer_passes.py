@@ -26,7 +26,7 @@ from workers.storage.transfer.listing import BLOCK_BYTES, VolumeEntry
 from workers.storage.transfer.passes import PassStats, TransferPass, verify_pass
 from workers.storage.transfer.sync import LocalEndpoint, SyncPass
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 WAIT = "TICK_NS: Final = 2 * NS"
 

@@ -22,7 +22,7 @@ from workers.storage.results.store import ResultsStore
 from workers.storage.results.updated_upload import apply_results_to_upload
 
 __all__ = ["here", "row", "there"]
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
 def store_folder(store: BundleStore, folder: Path) -> str:

@@ -11,7 +11,7 @@ from tests.support.services import wait_for
 from workers.streams import channel
 from workers.streams.channel import AsyncChannel, Channel, ChannelBrokenError, ChannelClosedError
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 @pytest.fixture(autouse=True)

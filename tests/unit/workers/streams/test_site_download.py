@@ -45,7 +45,7 @@ from workers.storage.files.trees import ensure_bundle_tree
 from workers.streams import site_download
 
 __all__ = ["here", "row", "there"]
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 CONTENT = os.urandom(5 << 20)
 
 

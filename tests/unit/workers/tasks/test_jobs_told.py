@@ -16,7 +16,7 @@ from workers.tasks import sites
 
 __all__ = ["here", "orchestrator"]
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
 def test_job_owner_can_read_logs_of_a_long_running_job(orchestrator: FakeSite) -> None:

@@ -22,7 +22,7 @@ from workers.executors.base import ExecutorError
 from workers.runner.job import InstanceWork
 from workers.runner.request import build_execution_request, build_work_order
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def reach(deployment, node):

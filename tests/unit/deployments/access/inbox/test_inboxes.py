@@ -22,7 +22,7 @@ from tests.support.deployments.factories import parse_or_refuse
 from tests.support.deployments.fake_orchestrator import allocate, commit
 from tests.support.node.messaging import LocalSite, Sender, create_local_site, parse_reply
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 ID = "ab" * 32
 CHECK = {"type": "command", "exec": ["true"], "interval": 10_000_000_000}
 

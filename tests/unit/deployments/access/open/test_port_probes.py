@@ -11,7 +11,7 @@ from deployments.access.worker_interfaces import WORKER_INTERFACES, OpenFailedEr
 from deployments.models import Allocation
 from tests.support.services import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 HTTP, SILENT = b"HTTP/1.1 200 OK\r\n\r\n", b""
 ROW = Allocation(id="d_here.web", deployment_id="d", status="running", type="service", exposed="8080")

@@ -31,7 +31,7 @@ from tests.support.deployments.fake_routers import FakeRouters, enable_engine, m
 from tests.support.deployments.lost_nodes import mark_lost, mark_lost_long_ago
 from tests.support.deployments.updates import change_ensemble
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 Nodes = tuple[Node, Node, Node]
 
 

@@ -43,7 +43,7 @@ from tests.support.deployments.fake_routers import (
 from tests.support.deployments.updates import run_worker_step
 from tests.support.node.messaging import LocalSite
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
 class Pair:

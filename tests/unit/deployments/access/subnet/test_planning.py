@@ -19,7 +19,7 @@ from deployments.access.subnet.rules.wire import Endpoint, Holding, Name, Networ
 from deployments.spec.ensemble.workload.networks import Network
 from tests.support.deployments.fake_routers import FakeRouters, derive_endpoint, derive_key
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
 POOL = IPv4Network("10.216.0.0/13")

@@ -29,7 +29,7 @@ from tests.support.deployments.billing import BY_TIME, DAY, HOUR, PartnerSite
 from tests.support.examples import count_examples
 from tests.support.node.fake_site import FakeSite
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 
 def refused(act, *args):

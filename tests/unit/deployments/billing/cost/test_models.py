@@ -18,7 +18,7 @@ from node.models import Node
 from tests.support.deployments import factories
 from tests.support.deployments.billing import DAY, HOUR, end_guest_job, read_meter
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 RENT = {
     "payment_model": "fixed_rental",
     "fixed_rental_amount": "300",

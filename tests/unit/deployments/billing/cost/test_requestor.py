@@ -38,7 +38,7 @@ from tests.support.deployments.fake_provider import (
 )
 from tests.support.node.fake_site import FakeSite
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
 @pytest.fixture

@@ -24,9 +24,9 @@ from tests.support.deployments.fake_provider import (
     offer_capacity,
     start_remote_deployment,
 )
-from tests.support.examples import get_search_length, get_search_seed, is_full_run
+from tests.support.examples import get_search_length, get_search_seed, is_soak
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 NAMES = ("one", "two")
 # Messages expire after so many seconds, so sites whose clocks differ by more hear nothing of each other.
 SKEW_S = 30
@@ -103,7 +103,7 @@ def test_no_second_is_charged_twice_or_lost(machine, here, there):
     begin = machine.true
 
     @seed(get_search_seed())
-    @settings(max_examples=get_search_length(500) if is_full_run() else 25, deadline=None)
+    @settings(max_examples=get_search_length(500) if is_soak() else 25, deadline=None)
     @given(st.lists(STEP, min_size=4, max_size=10))
     def check(steps):
         events = [event for step in steps for event in step]

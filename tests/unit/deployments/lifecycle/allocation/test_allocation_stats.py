@@ -23,7 +23,7 @@ from node.actors.invocation import invoke
 from node.models import Node
 from tests.support.deployments import factories
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 SECOND_NS = 1_000_000_000
 
 
@@ -196,7 +196,7 @@ def test_samples_of_an_allocation_that_has_just_been_deleted_are_left_out(site: 
     assert AllocationSample.objects.get().allocation_id == kept.pk
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_stored_samples_stay_bounded_over_thirty_days(site: Site) -> None:
     allocation = site.running(site.alice)
     start = timezone.now() - timedelta(days=30)

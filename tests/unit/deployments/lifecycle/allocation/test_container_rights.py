@@ -24,7 +24,7 @@ from tests.support.deployments import factories, fake_provider, updates
 from tests.support.node.messaging import LocalSite
 from workers.runner.request import build_work_order
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 
 @pytest.fixture(autouse=True)

@@ -34,7 +34,7 @@ from workers.executors.base import ExecutionState
 from workers.runner.kept_containers import measure_if_kept
 from workers.storage.volume.services import VOLUME_METER
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 GIB = 1 << 30
 SITE = "did:key:z6MkhaXgBZDvotDkL5257faiztiGiC2QtKLGpbnnEGta2doK"
 

@@ -28,7 +28,7 @@ from tests.support.deployments import factories
 from tests.support.reports import get_due_instance
 from tests.support.runner import InlineRunner
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 NAMES = ("a", "b", "c", "d")

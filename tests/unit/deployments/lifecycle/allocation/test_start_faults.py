@@ -15,7 +15,7 @@ from deployments.lifecycle.allocation.rules.start_faults import (
 )
 from deployments.rules.failures import Cause
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 # These end a program that runs, or are decided by the engine. A new cause belongs here or in START_FAULTS.
 OTHER_CAUSES = {

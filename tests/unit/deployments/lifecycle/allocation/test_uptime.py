@@ -18,7 +18,7 @@ from deployments.statements.requests import StopRequested
 from tests.support.deployments import factories
 from tests.support.reports import get_due_instance
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 
 def begun(**tree: Any) -> Deployment:

@@ -19,7 +19,7 @@ from tests.support.deployments.chains import (
 )
 from tests.support.deployments.schedules import make_nightly_ensemble
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def running(scene):

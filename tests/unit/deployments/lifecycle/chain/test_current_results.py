@@ -23,7 +23,7 @@ from tests.support.results import store_results
 from workers.storage.results.chained import bundle_results
 from workers.storage.results.updated_upload import apply_results_to_upload
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def read_owners_reason(work):

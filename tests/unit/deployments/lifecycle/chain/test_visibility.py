@@ -9,7 +9,7 @@ from deployments.lifecycle.chain.visibility import reveal_predecessors
 from deployments.models import Deployment
 from tests.support.deployments.chains import advance, make_job, submit_after
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 SECRET = "merger"
 

@@ -20,7 +20,7 @@ from deployments.storage.secret.issued_values import refresh_instance_secrets
 from tests.support.deployments.compose_project import COMPOSE, Project
 from tests.support.releases import V0_2, get_release_source
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 OLD, NEW = (f"sha256:{digit * 64}" for digit in "ab")
 DB, WORKER, PYTHON = (f"registry.example.org/{name}" for name in ("db:17", "worker:1", "python:3"))

@@ -28,7 +28,7 @@ from tests.support.deployments import factories
 from tests.support.deployments.compose_project import COMPOSE, Project
 from workers.storage.files import cleanup
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 FIRST = PinnedImage("sha256:first", ("registry.example.org/db:17@sha256:1",))
 

@@ -19,7 +19,7 @@ from workers.storage.files.volume_bundles import (
 )
 from workers.storage.volume.folders import get_owner_folder, get_seed_path
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 class Beside:

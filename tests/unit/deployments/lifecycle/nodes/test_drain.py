@@ -19,7 +19,7 @@ from node.models import Node, NodeEvent
 from node.workers.selectors import compute_node_state
 from tests.support.deployments import factories
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 
 @pytest.fixture

@@ -23,7 +23,7 @@ from tests.support.deployments.node_removal import mark_lost, remove_node, start
 from tests.support.deployments.updates import run_until_settled
 from tests.support.deployments.workspaces import deploy
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 
 @pytest.fixture

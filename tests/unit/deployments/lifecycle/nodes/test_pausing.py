@@ -28,7 +28,7 @@ from tests.support.deployments.updates import (
 from tests.support.deployments.workspaces import deploy, make_workspace
 
 __all__ = ["check_predicted_facts"]
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 with_provider = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
 
 

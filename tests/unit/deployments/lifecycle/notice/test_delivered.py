@@ -48,7 +48,7 @@ from tests.support.receivers import HOST, MailReceiver, WebhookReceiver
 from workers.storage.files.web import ALLOWED_VARIABLE
 from workers.tasks import monitor, peers
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 DAY_S = 86_400
 
@@ -127,7 +127,7 @@ def listen(site: LocalSite, hooks: WebhookReceiver) -> dict[str, str]:
     return secrets
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_each_notice_kind_is_delivered_after_an_outage_and_retries_keep_the_id(
     site: LocalSite, settings, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

@@ -25,7 +25,7 @@ from tests.support.deployments.notice_causes import (
 )
 from tests.support.node.messaging import LocalSite
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def all_said() -> list[str]:

@@ -39,7 +39,7 @@ from tests.support.deployments.usage import replace_gpu_samples
 from tests.support.node.messaging import LocalSite
 from workers.storage.volume.limits import warn_near_disk_limit
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 FAILED = "failed: job has failed. one failed: exit code 3."
 
 

@@ -15,7 +15,7 @@ from node.outside import OUTSIDE
 from tests.support.deployments.arrays import Batch
 from tests.support.web.people import People, people  # noqa: F401
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 @pytest.mark.sqlite  # it counts the steps of SQLite's machine

@@ -29,7 +29,7 @@ from tests.support.deployments.fake_provider import (
 )
 from tests.support.node.messaging import LocalSite
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 ONE = {"allocations": {"one": factories.make_allocation()}, "nodes": {"n": {"allocations": ["one"]}}}
 SMALL = {"ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}}
 

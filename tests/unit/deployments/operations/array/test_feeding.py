@@ -32,7 +32,7 @@ from tests.support.deployments.arrays import TASK, Batch, ask
 from tests.support.storage.file_store import upload_folder
 from tests.support.web.people import People, people  # noqa: F401
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 @pytest.fixture

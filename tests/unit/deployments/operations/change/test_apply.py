@@ -14,7 +14,7 @@ from node.models import Node
 from tests.support.deployments import factories
 from tests.support.deployments.scene import Scene, make_service, make_shop_ensemble
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def serving(scene: Scene) -> dict[str, str]:

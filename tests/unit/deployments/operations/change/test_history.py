@@ -13,7 +13,7 @@ from deployments.lifecycle.version import selectors, services
 from dmsweb.accounts.token.services import create_api_token
 from tests.support.deployments.scene import Scene, make_service, make_shop_ensemble
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def image(scene: Scene) -> str:

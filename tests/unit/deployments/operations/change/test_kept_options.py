@@ -11,7 +11,7 @@ from node.models import Node
 from tests.support.deployments import factories
 from tests.support.deployments.scene import Scene, make_service, make_shop_ensemble
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 MIB = 1 << 20
 COMPOSE = {"name": "shop", "services": {"web": {"image": "web:1", "cpus": 0.25, "mem_limit": "64m"}}}
 

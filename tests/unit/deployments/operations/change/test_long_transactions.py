@@ -18,7 +18,7 @@ from tests.support.deployments import factories
 from tests.support.deployments.scene import make_service
 
 pytestmark = [
-    pytest.mark.slow,
+    pytest.mark.ci,
     pytest.mark.django_db(transaction=True, databases="__all__"),
     pytest.mark.sqlite,
 ]
@@ -45,7 +45,7 @@ def longest(monkeypatch):
     return lambda: max(held)
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_the_largest_array_never_holds_up_a_heartbeat(scene, longest):
     key = scene.ask(f"{ARRAY}/new", Ensemble=TASK, Indices=f"1-{NUMBERS.array_tasks_max}")["Array"]["ID"]
     assert ArrayTask.objects.count() == NUMBERS.array_tasks_max
@@ -56,7 +56,7 @@ def test_the_largest_array_never_holds_up_a_heartbeat(scene, longest):
     assert longest()[0] < NUMBERS.node_beat_s / 2, longest()
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_deployment_with_maximum_replicas_never_delays_a_heartbeat(scene, longest):
     tiny = {"cpu": {"cores": 0.01}, "ram": {"size": "4MiB"}, "disk": {"size": "1MiB"}}
     Onboarding.objects.update(cpu_centicores=100_000)

@@ -9,7 +9,7 @@ from deployments.spec.translate.compose import translate_compose
 from tests.support.deployments.scene import Scene
 from tests.support.deployments.updates import run_until_settled
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 COMPOSE = """
 name: shop
 services:

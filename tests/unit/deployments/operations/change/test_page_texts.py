@@ -19,7 +19,7 @@ from deployments.spec.ensemble.text.editing import parse_literal_yaml
 from deployments.spec.translate.compose import translate_compose
 from tests.support.require import ROOT
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 TEXT = """\
 version: V1

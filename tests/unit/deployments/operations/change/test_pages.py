@@ -18,7 +18,7 @@ from tests.support.deployments import factories
 from tests.support.deployments.scene import Scene, make_service, make_shop_ensemble
 from tests.support.random_words import strip_random_words
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 class Pages:

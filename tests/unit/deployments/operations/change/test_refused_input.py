@@ -17,7 +17,7 @@ from tests.support.deployments import factories
 from tests.support.deployments.scene import Scene
 from tests.support.deployments.updates import run_until_settled
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 NEW_WORK = [
     ("new", {}),
     ("plan", {}),

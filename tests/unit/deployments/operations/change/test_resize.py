@@ -14,7 +14,7 @@ from dmsweb.client.single_task import SingleTask, render_ensemble
 from tests.support.deployments import factories
 from tests.support.deployments.scene import Scene, make_shop_ensemble
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 GIB = 1 << 30
 
 

@@ -21,7 +21,7 @@ from tests.support.deployments import factories
 from tests.support.deployments.scene import Scene, make_service, make_shop_ensemble
 from workers.storage.files.store import BundleStore
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 APP = "reg.example/alice/app"
 KNOWN = {"environment": ["A=${secret:SHOP}"]}

@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.deployments.scene import Scene, make_service, make_shop_ensemble
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def release(number):

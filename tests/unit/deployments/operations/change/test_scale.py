@@ -10,7 +10,7 @@ from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.translate.compose import translate_compose
 from tests.support.deployments.scene import Scene, make_service, make_shop_ensemble
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 ANCHORS = """\
 allocations:

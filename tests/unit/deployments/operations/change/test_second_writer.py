@@ -10,7 +10,7 @@ from deployments.spec.translate.compose import translate_compose
 from dmsweb.setup.upgraded import SIGNS
 from tests.support.deployments.scene import Scene, make_service, make_shop_ensemble
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 DATA = {"type": "local", "src": "shop_data", "mount_destination": "/data"}
 

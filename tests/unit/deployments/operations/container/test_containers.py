@@ -27,7 +27,7 @@ from node.outside import OUTSIDE
 from tests.support.deployments import factories
 from workers.executors.docker.rules.container import format_container_name
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 START = {"Image": "registry.example/team/web:1.2", "Cmd": ["serve"], "Env": {"A": "1"}}
 

@@ -21,7 +21,7 @@ from tests.support.deployments.scene import Scene, make_service, make_shop_ensem
 from tests.support.deployments.updates import run_until_settled
 from tests.support.git_server import run_git
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def test_a_push_replaces_only_the_service_with_the_files(hooked: HookedDeployment) -> None:

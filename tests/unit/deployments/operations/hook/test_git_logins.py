@@ -14,7 +14,7 @@ from workers.storage.files.git import fetch_git_commit
 from workers.storage.files.store import BundleStore
 from workers.storage.files.web import ALLOWED_VARIABLE, can_send_login
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 LOGIN = "ada:s3cr3t"
 

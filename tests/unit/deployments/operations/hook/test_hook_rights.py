@@ -21,7 +21,7 @@ from tests.support.deployments.hooks import TOKEN, HookedDeployment
 from tests.support.deployments.scene import make_service, make_shop_ensemble
 from tests.support.git_server import run_git
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def shared(hooked: HookedDeployment) -> None:

@@ -8,7 +8,7 @@ from asgiref.sync import async_to_sync
 
 from dmsweb.asgi import site
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases="__all__")]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases="__all__")]
 PIECE = 1 << 19
 
 

@@ -39,7 +39,7 @@ from tests.support.deployments.updates import (
     run_worker_step,
 )
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 DATA = {"volume": [{"type": "local", "src": "data", "mount_destination": "/data"}]}
 

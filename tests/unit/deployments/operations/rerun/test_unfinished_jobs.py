@@ -16,7 +16,7 @@ from dmsweb.client.single_task import SingleTask, render_ensemble
 from tests.support.deployments import factories
 from tests.support.deployments.scene import Scene
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 METADATA = {"run_folder": "/lab", "run_command": "first"}
 
 

@@ -33,7 +33,7 @@ from tests.support.deployments.updates import (
 )
 
 __all__ = ["check_predicted_facts", "site", "unmeasured"]
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 BY_LOAD = {"max": 4, "requests": 2}
 
 

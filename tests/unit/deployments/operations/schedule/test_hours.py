@@ -14,7 +14,7 @@ from tests.support.deployments import factories
 from tests.support.deployments.scene import make_service, make_shop_ensemble
 from tests.support.deployments.schedules import ScheduleClock
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 OFFICE = {"hours": "mon-fri 08:00-18:00", "time_zone": "Europe/Berlin"}
 FRIDAY_EVENING = datetime(2027, 3, 26, 17, tzinfo=UTC)

@@ -11,7 +11,7 @@ from tests.support.deployments import factories
 from tests.support.deployments.scene import make_service, make_shop_ensemble
 from tests.support.deployments.schedules import ScheduleClock
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 DELETE, LIST = "/dms/node/volume/delete", "/dms/node/volume/list"
 JOB = make_service("job:7", more={"volumes": ["shop_data:/data"]}) | {"type": "task"}

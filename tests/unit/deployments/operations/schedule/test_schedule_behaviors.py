@@ -14,7 +14,7 @@ from tests.support.deployments import factories
 from tests.support.deployments.scene import make_service, make_shop_ensemble
 from tests.support.deployments.schedules import ScheduleClock, make_nightly_ensemble
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 HOUR = timedelta(hours=1)
 

@@ -36,7 +36,7 @@ from tests.support.results import store_results
 from tests.support.web.exec_socket import FakeTerminalSource
 from workers.storage.results.retention import drop_superseded_versions
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 BEFORE, AFTER = "a" * 64, "b" * 64
 
 

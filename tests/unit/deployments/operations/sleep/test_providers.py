@@ -18,7 +18,7 @@ from tests.support.deployments.remote_pair import pair
 from tests.support.deployments.warnings import decline_command
 
 __all__ = ["pair"]
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
 def put_to_sleep(pair, there):

@@ -60,7 +60,7 @@ from tests.support.deployments.updates import (
 from workers.tasks.orchestrate import demand
 
 __all__ = ["check_predicted_facts", "site", "unmeasured"]
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 
 def test_owner_is_notified_only_before_the_first_sleep(site):

@@ -120,7 +120,7 @@ def test_named_vm_image_is_available_to_all_users(
     assert [image["Name"] for image in ask(node, bob, "image/list")["Images"]] == ["debian-12"]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("verb", ["deployment/shutdown", "allocation/stop", "allocation/restart"])
 @pytest.mark.parametrize("volume", ["disk:/data", "disk:/guest", "unnamed"])
 def test_stop_asks_before_it_deletes_a_disk(db: None, client, monkeypatch, verb: str, volume: str) -> None:

@@ -20,7 +20,7 @@ from node.models import Peer
 from tests.support.deployments.factories import make_allocation, make_ensemble
 from tests.support.deployments.fake_provider import FakeProvider
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 NEW, SUMMARY = "/deployments/new/", "/deployments/new/summary/"
 PLACES = "/account/machines/"
 

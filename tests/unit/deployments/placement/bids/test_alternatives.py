@@ -17,7 +17,7 @@ from node.outside import OUTSIDE
 from tests.support.deployments import factories
 from tests.support.node.hardware import CARD, FACTS, FixedProbe
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 DOCKER: dict[str, Any] = {"executor": "docker", "execution": {"type": "docker", "image": "x"}}
 
 

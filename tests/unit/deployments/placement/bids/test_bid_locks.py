@@ -22,7 +22,7 @@ from tests.support.deployments import factories
 from tests.support.deployments.factories import parse_or_refuse
 from tests.support.deployments.fake_orchestrator import commit
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 FIRST, SECOND, THIRD = "ab" * 32, "cd" * 32, "ef" * 32
 
 

@@ -40,7 +40,7 @@ from tests.support.deployments.fake_orchestrator import commit
 from tests.support.deployments.fake_provider import FakeProvider
 from tests.support.node.messaging import LocalSite
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 OLD, NEW = "ab" * 32, "cd" * 32
 ALICE, BOB = "a" * 16, "b" * 16
 

@@ -35,7 +35,7 @@ from tests.support.node.fake_site import FakeSite
 from tests.support.node.messaging import LocalSite
 from workers.tasks import sites
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
 def past(seconds: float, *, begun: bool) -> None:

@@ -34,7 +34,7 @@ from tests.support.services import wait_for
 from workers.remote import bids
 from workers.remote.bids import collect_remote_bids
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 @pytest.fixture

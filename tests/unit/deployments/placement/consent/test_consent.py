@@ -54,7 +54,7 @@ from tests.support.deployments.fake_provider import (
 from tests.support.node.messaging import LocalSite
 from workers.remote.bids import request_bids_from_site
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
 @pytest.fixture(autouse=True)

@@ -28,7 +28,7 @@ from tests.support.deployments.factories import GIB
 from tests.support.examples import count_examples
 from tests.support.reports import report_prepared
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 DOCKER: dict[str, Any] = {"executor": "docker", "execution": {"type": "docker", "image": "x"}}
 PLAN, STATUS = "/dms/node/deployment/plan", "/dms/node/deployment/status"
 

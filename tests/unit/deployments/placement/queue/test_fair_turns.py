@@ -40,7 +40,7 @@ from node.outside import OUTSIDE
 from tests.support.deployments import factories
 from tests.support.examples import count_examples
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def asking(*groups: str, part: float = 0.1) -> list[FairShareRequest]:

@@ -27,7 +27,7 @@ from node.models import Node, Onboarding
 from node.outside import OUTSIDE
 from tests.support.deployments import factories
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 
 @pytest.fixture(autouse=True)

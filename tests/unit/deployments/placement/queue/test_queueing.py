@@ -21,7 +21,7 @@ from node.machine.rules.ledger import UNKNOWN_HEADROOM, Headroom, build_ledger_v
 from node.machine.rules.resources import Resources, sum_resource_amounts
 from tests.support.examples import count_examples
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 TOTAL = Resources(8, 8, 8)
 CARD = Gpu(0, "NVIDIA", "A100", "GPU-a", "0000:01:00.0", 40)

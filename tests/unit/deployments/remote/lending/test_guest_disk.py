@@ -15,7 +15,7 @@ from node.models import GuestOutput, Image, Node, Peer, Volume
 from tests.support.deployments import factories
 from workers.storage.volume.disk_pools import RealDisk, measure_disk_pools
 
-pytestmark = [pytest.mark.django_db, pytest.mark.slow]
+pytestmark = [pytest.mark.django_db, pytest.mark.ci]
 GIB = 1 << 30
 
 

@@ -13,7 +13,7 @@ from tests.support.deployments.fake_orchestrator import FakeOrchestrator
 from workers.runner.ports import update_guest_ports
 from workers.runner.request import build_work_order
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 DOCKER = {"type": "docker", "image": "web:1"}
 
 

@@ -13,7 +13,7 @@ from workers.probes.power import is_on_battery
 from workers.runner import sleep_lock
 from workers.runner.sleep_lock import should_stay_awake
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 @pytest.mark.django_db

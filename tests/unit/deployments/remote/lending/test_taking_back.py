@@ -29,7 +29,7 @@ from workers.probes.gpu_use import GpuSnapshot
 from workers.runner.owner_watch import OwnerWatch
 from workers.runner.request import build_work_order
 
-pytestmark = [pytest.mark.django_db, pytest.mark.slow]
+pytestmark = [pytest.mark.django_db, pytest.mark.ci]
 GIB = factories.GIB
 CARDS = [
     Gpu(index=index, vendor="NVIDIA", model="RTX 4090", uuid=f"GPU-{index}", vram_bytes=24 * GIB)

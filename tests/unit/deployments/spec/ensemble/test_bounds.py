@@ -16,7 +16,7 @@ from deployments.spec.ensemble.text.source import read_source_file
 from deployments.spec.ensemble.text.tree import Mapping, Tree, tree_to_json
 from tests.support.examples import count_examples
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 GOOD = """
 allocations:

@@ -19,7 +19,7 @@ from deployments.spec.ensemble.replica_expansion import (
 from deployments.spec.translate.compose import translate_compose
 from tests.support.deployments import factories
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def container(mode: str = "", **more: Any) -> dict[str, Any]:

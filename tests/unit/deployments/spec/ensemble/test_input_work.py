@@ -25,7 +25,7 @@ from deployments.spec.translate.project.dotenv import read_dotenv
 from deployments.storage.secret.rules.registries import list_dockerfile_registries
 from tests.support.placeholders import resolve_text
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def calls(work: Callable[[], object]) -> int:

@@ -19,7 +19,7 @@ from deployments.spec.ensemble.text.placeholders import PLACEHOLDER, UNPACKED
 from deployments.spec.ensemble.text.tree import tree_to_json
 from deployments.spec.ensemble.workload.execution_reader import SHAPES
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 HOME = Path(__file__).resolve().parents[5]
 EXAMPLES = sorted((HOME / "examples").glob("*.yaml"))

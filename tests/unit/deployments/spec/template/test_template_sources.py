@@ -20,7 +20,7 @@ from workers.storage.files.git import fetch_git_commit
 from workers.storage.files.store import BundleStore
 from workers.storage.files.web import ALLOWED_VARIABLE
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 
 def write(folder: Path, name: str, text: str, **fields: object) -> None:

@@ -15,7 +15,7 @@ from dmsweb.client.files.uploads import Uploads
 from tests.support.deployments.compose_translation import SERVICE
 from tests.support.require import require
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 S = "services.*"
 GPU = {

@@ -20,7 +20,7 @@ from tests.support.deployments.compose_translation import FakePacks, FakeSources
 from tests.support.examples import count_examples
 from tests.support.require import ROOT
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 SAMPLES = Path(os.environ.get("DMS_SHARED") or ROOT.parent / "shared") / "ensembles" / "compose"
 OWN = sorted((ROOT / "examples" / "compose").glob("*.yaml"))

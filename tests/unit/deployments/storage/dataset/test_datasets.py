@@ -18,7 +18,7 @@ from workers.storage.dataset.copies import clean_dataset_copies, prepare_dataset
 from workers.storage.dataset.originals import list_owners_with_dataset_work, process_owner_datasets
 from workers.storage.dataset.store import DatasetStore
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 HOUR = timedelta(hours=1)
 

@@ -12,7 +12,7 @@ from tests.support.deployments import factories
 from tests.support.resumed_jobs import build_job
 from tests.support.rows import create_instance_row
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 
 def test_only_a_large_project_of_the_same_owner_and_folder_counts(monkeypatch):

@@ -19,7 +19,7 @@ from workers.storage.dataset import originals
 from workers.storage.dataset.store import DatasetStore
 from workers.storage.files.store import BundleStore
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 CONTENT = "a row of the table"
 

@@ -23,7 +23,7 @@ from node.outside import OUTSIDE
 from tests.support.deployments import factories
 from tests.support.deployments.factories import GIB
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 @dataclass

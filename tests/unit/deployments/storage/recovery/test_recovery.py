@@ -56,7 +56,7 @@ from tests.support.deployments.updates import change_ensemble, run_until_settled
 from tests.support.node.messaging import LocalSite
 from workers.storage.volume.folders import get_volume_folder, scan_volume_folders, set_volume_folder_aside
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 ACROSS = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
 

@@ -35,7 +35,7 @@ from workers.storage.results.retention import (
 from workers.storage.results.store import ResultsStore, is_version_here
 from workers.tasks import removal as removal_tasks
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 YEAR = timedelta(days=365)
 
 

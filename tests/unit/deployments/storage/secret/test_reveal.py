@@ -21,7 +21,7 @@ from tests.support.deployments import factories
 from tests.support.deployments.secrets import SecretSite, create_vision_team, make_ensemble_with_secrets
 from tests.support.rows import create_instance_row
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 EXEC = "/dms/node/allocation/exec"
 REVEAL, NAME = f"{EXEC}/secret", "generated.shop.PASSWORD_ADMIN"
 

@@ -25,7 +25,7 @@ from tests.support.deployments.secrets import (
 )
 from tests.support.rows import create_instance_row
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def test_secret_value_is_used_but_never_returned(place: SecretSite) -> None:

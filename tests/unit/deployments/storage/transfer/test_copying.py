@@ -41,7 +41,7 @@ from workers.streams.terminals import AllocationTerminals
 
 __all__ = ["place"]
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 KEY = "0" * 32
 

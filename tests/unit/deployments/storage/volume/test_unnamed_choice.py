@@ -26,7 +26,7 @@ from node.actors.invocation import invoke
 from node.models import Node, Onboarding, Volume
 from tests.support.deployments import factories
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 ANN, BEN = "a" * 16, "b" * 16
 
 

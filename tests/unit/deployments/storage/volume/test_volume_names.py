@@ -21,7 +21,7 @@ from deployments.storage.volume.descriptions import describe_volumes
 from node.models import Node
 from tests.support.deployments import factories
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 DB = 'db: {image: postgres, volumes: ["./postgres/data:/db"]}'
 CACHE = 'cache: {image: redis, volumes: ["./redis/data:/data"]}'

@@ -29,7 +29,7 @@ from tests.support.runner import start_allocation
 from workers.storage.volume.folders import prepare_named_volume
 from workers.storage.volume.services import find_missing_volume
 
-pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 VOLUME = {"type": "local", "name": "data", "src": "data", "mount_destination": "/data"}
 
 

@@ -34,7 +34,7 @@ from node.volume.services import record_volume_mount, record_volume_size
 from tests.support.deployments import factories
 from tests.support.deployments.factories import GIB
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 @dataclass

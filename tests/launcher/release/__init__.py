@@ -1,1 +1,0 @@
-"""`.ci/release`: all tests in one queue, with results that outlast an interruption."""
