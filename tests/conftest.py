@@ -7,6 +7,9 @@ that ask for no Redis.
 
 import logging
 import os
+import socketserver
+import ssl
+import sys
 import uuid
 from collections import defaultdict
 from collections.abc import Iterator
@@ -50,9 +53,16 @@ class LoggerRegistry(dict):
         return self.copy().values()
 
 
+def raise_unless_client_left(*_: object) -> None:
+    """Replace `handle_error` of all test servers, which would print a traceback for each client that hangs up."""
+    if not isinstance(error := sys.exception(), ConnectionError | ssl.SSLError):
+        raise error
+
+
 def pytest_configure(config: pytest.Config) -> None:
     """Make the settings cheap."""
     logging.root.manager.loggerDict = LoggerRegistry(logging.root.manager.loggerDict)
+    socketserver.BaseServer.handle_error = raise_unless_client_left
     # How long an example takes says how busy the machine is, and nothing of the code.
     # `./dms test` tries the same examples each time, so that it fails for a change and not by chance.
     fixed = {} if is_soak() else {"derandomize": True, "database": None}
