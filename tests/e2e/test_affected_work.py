@@ -10,17 +10,22 @@ import pytest
 from dmsweb.launch import affected_work
 from tests.support.deployments import factories
 from tests.support.live.operations import onboard_when_free
-from tests.support.site import ROOT, Site, running_site
+from tests.support.site import ROOT, Site
 
 WARNING = "warning: the schedule nightly of admin: "
 
 
-@pytest.fixture(scope="module")
-def site() -> Iterator[Site]:
-    with running_site() as started:
-        yield started
+@pytest.fixture
+def schedule(site: Site) -> Iterator[None]:
+    job = factories.make_ensemble({"job": factories.make_allocation()})
+    site.ask("/dms/node/deployment/schedule/set", When="0 0 29 2 *", Name="nightly", Ensemble=job)
+    yield
+    site.cli("schedules", "delete", "nightly")
+    onboard_when_free(site)
+    site.cli("drain", "--off")
 
 
+@pytest.mark.usefixtures("schedule")
 def test_terminal_is_asked_and_script_is_warned(site: Site) -> None:
     environment = {**os.environ, **site.environment, "DMS_HOME": str(site.home)}
 
@@ -35,18 +40,17 @@ def test_terminal_is_asked_and_script_is_warned(site: Site) -> None:
             device.write(b"\nend\n")
             return done.returncode, b"".join(iter(terminal.readline, b"end\r\n")).decode()
 
-    onboard_when_free(site)
-    job = factories.make_ensemble({"job": factories.make_allocation()})
-    site.ask("/dms/node/deployment/schedule/set", When="0 0 29 2 *", Name="nightly", Ensemble=job)
     argv = [sys.executable, *affected_work.ARGUMENTS]
     preview = subprocess.run(argv, env=environment, capture_output=True, text=True, timeout=120, check=True)
-    assert "schedule nightly" in affected_work.read_warnings(preview)[0]
+    assert any("schedule nightly" in warning for warning in affected_work.read_warnings(preview))
 
     code, screen = on_terminal("offboard", "n")
     assert code == 1 and WARNING in screen and site.ask("/dms/node/onboarding/status")["onboarded"]
-    assert WARNING in site.cli("people", "quota", "admin", "--cores", "0.1").stderr
+    assert WARNING in site.cli("drain").stderr
+    site.cli("drain", "--off")
     code, screen = on_terminal("drain --yes", "n")
     assert code == 0 and WARNING in screen and "Continue?" not in screen
+    site.cli("drain", "--off")
     code, screen = on_terminal("offboard", "y")
     assert (code, screen.count(WARNING)) == (0, 1)
     assert not site.ask("/dms/node/onboarding/status")["onboarded"]

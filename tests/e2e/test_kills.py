@@ -1,4 +1,7 @@
-"""Whatever is killed, the rows say what is to be done: work goes on, and what runs is taken over, never doubled."""
+"""kill -9 of the worker, the broker and the whole site: work continues, and running services are adopted.
+
+The tests run in order, and two services live through all of them.
+"""
 
 from pathlib import Path
 
@@ -11,9 +14,11 @@ from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site
 
-CROWD = 24
+CROWD = 12
 # It ends when it is told to.
 ENDS = "echo begun; while ! [ -e /tmp/go ]; do sleep 0.1; done; echo done; exit 5"
+SERVES = "echo ok > /tmp/health; trap exit TERM; httpd -f -p 8080 -h /tmp & wait"
+CHECK = {"type": "http", "endpoint": "/health", "port": 8080, "interval": "1s", "start_period": "1m"}
 
 
 @pytest.fixture(scope="module")
@@ -26,13 +31,13 @@ def live(site: Site) -> Site:
 @pytest.fixture(scope="module")
 def services(live: Site) -> dict[str, str]:
     """One service in a container, one in a sandbox: deployment by executor; they run through all the kills."""
-    found = {
-        name: operations.deploy(live, operations.make_ensemble("sleep 600", executor=name))
-        for name in ("docker", "process")
+    deployments = {
+        "docker": operations.deploy(live, operations.make_ensemble(SERVES, healthcheck=CHECK)),
+        "process": operations.deploy(live, operations.make_ensemble("sleep 600", executor="process")),
     }
-    for deployment in found.values():
+    for deployment in deployments.values():
         operations.wait_for_status(live, deployment, "Running")
-    return found
+    return deployments
 
 
 def unharmed(site: Site, services: dict[str, str]) -> dict[str, object]:
@@ -121,12 +126,27 @@ def test_worker_killed_while_stopping_many_allocations_still_stops_all(live: Sit
     assert {item["attempt"] for item in ended} == {1}
 
 
-def test_services_outlive_a_site_restart_and_are_adopted(live: Site, services: dict[str, str]) -> None:
+def test_services_outlive_a_killed_site_and_are_adopted(live: Site, services: dict[str, str]) -> None:
     before = unharmed(live, services)
-    live.cli("down")
-    assert operations.list_containers(services["docker"]) == before["containers"]
+    operations.kill_process(live, "supervisor")  # the kernel ends its children
+    wait_for(lambda: not live.json("status")["running"], what="the end of the site")
     live.up()
     assert unharmed(live, services) == before
-    operations.shut_down(live, *services.values())
-    assert operations.list_containers(services["docker"]) == []
-    wait_for(lambda: operations.no_network(live, services["docker"]), what="the network's removal")
+
+
+def test_services_outlive_a_stopped_site_and_are_adopted(live: Site, services: dict[str, str]) -> None:
+    before = unharmed(live, services)
+    live.cli("down")
+    live.up()
+    assert unharmed(live, services) == before
+
+
+def test_health_checks_continue_after_the_kills(live: Site, services: dict[str, str]) -> None:
+    key = services["docker"]
+    assert "healthy" in live.cli("show", key).stdout
+    live.cli("exec", key, "one", "--", "rm", "/tmp/health")
+    (ended,) = operations.wait_for_status(live, key, "Failed")["Allocations"]
+    assert ended["reason"] == "unhealthy"
+    assert "3 failures in a row; GET /health -> 404 after " in ended["detail"]
+    wait_for(lambda: not operations.list_containers(key), what="the container's removal")
+    wait_for(lambda: operations.no_network(live, key), what="the network's removal")

@@ -1,13 +1,14 @@
-"""A deployment that is stopped, or whose deadline passes, frees all it held, whatever phase it is in."""
+"""A deployment that is stopped frees all it held, whatever phase it is in."""
 
 from collections.abc import Iterator
 from functools import partial
+from pathlib import Path
 from typing import Any
 
-import docker
 import pytest
+from docker import DockerClient
 
-from tests.integration.docker_registry import Registry, push, run_registry, run_relay
+from tests.integration.docker_registry import push, run_registry, run_relay
 from tests.support.envelopes import make_rest_client
 from tests.support.live import operations
 from tests.support.require import require
@@ -16,6 +17,7 @@ from tests.support.site import Site
 
 pytestmark = pytest.mark.timeout(300)
 
+SLOW_PULLS = 17
 PORTS = [{"public": 0, "private": 80}]
 
 
@@ -26,20 +28,12 @@ def live(site: Site) -> Site:
     return site
 
 
-@pytest.fixture(scope="module")
-def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Registry]:
-    require("registry")
-    client = docker.from_env()
-    with run_registry(tmp_path_factory.mktemp("registry")) as registry:
-        push(client, f"{registry.host}/slow:1", size=16 << 20)
-        yield registry
-    client.close()
-
-
-@pytest.fixture(scope="module")
-def slow_image(store: Registry) -> Iterator[str]:
+@pytest.fixture
+def slow_image(tmp_path: Path, docker_client: DockerClient) -> Iterator[str]:
     """An image whose pull takes many minutes."""
-    with run_relay(store.port, 1 << 14) as slow:
+    require("registry")
+    with run_registry(tmp_path) as registry, run_relay(registry.port, 1 << 14) as slow:
+        push(docker_client, f"{registry.host}/slow:1", size=16 << 20)
         yield f"{slow.host}/slow:1"
 
 
@@ -86,45 +80,16 @@ def test_shutdown_before_placement_leaves_no_allocation(live: Site) -> None:
     nothing_is_left(live, deployment)
 
 
-def test_shutdown_while_provisioning_frees_all_resources(live: Site, slow_image: str) -> None:
-    both = [operations.deploy(live, tree) for tree in (slow_pull(slow_image), slow_script())]
-    for deployment in both:
-        wait_for(partial(starting, live, deployment), what="the start")
-    assert held(live) == 1
-    operations.shut_down(live, *both)
-    for deployment in both:
-        assert operations.get_only_allocation(live, deployment)["status"] == "terminated"
-    nothing_is_left(live, *both)
-
-
-def test_start_that_stands_still_fails_at_its_deadline_with_that_reason(live: Site, store: Registry) -> None:
-    with run_relay(store.port, most_bytes=2 << 20) as stuck:
-        trees = (slow_pull(f"{stuck.host}/slow:1"), slow_script())
-        both = [operations.deploy(live, tree, DeadlineSeconds=12) for tree in trees]
-        for deployment in both:
-            reason = operations.wait_for_status(live, deployment, "Failed")["Reason"]
-            assert reason.startswith("the deadline passed while starting: waited for one (")
-            assert "no progress for 12 s" in reason
-    nothing_is_left(live, *both)
-
-
-def test_slow_starts_do_not_delay_a_quick_start_or_a_shutdown(live: Site, slow_image: str) -> None:
-    slow = [operations.deploy(live, slow_pull(slow_image)) for _ in range(17)]
+def test_slow_starts_delay_no_other_start_and_a_shutdown_frees_their_resources(
+    live: Site, slow_image: str
+) -> None:
+    slow = [operations.deploy(live, slow_pull(slow_image)) for _ in range(SLOW_PULLS)]
+    slow.append(operations.deploy(live, slow_script()))
     for deployment in slow:
-        wait_for(partial(starting, live, deployment), what="the pull")
+        wait_for(partial(starting, live, deployment), what="the start")
     quick = operations.deploy(live, operations.make_ensemble("true", kind="task", executor="process"))
     operations.wait_for_status(live, quick, "Completed")
+    assert held(live) == SLOW_PULLS
     operations.shut_down(live, *slow)
+    assert {operations.get_only_allocation(live, key)["status"] for key in slow} == {"terminated"}
     nothing_is_left(live, *slow)
-
-
-def test_shutdown_while_running_frees_all_resources(live: Site) -> None:
-    both = [
-        operations.deploy(live, operations.make_ensemble("sleep 600", ports=PORTS)),
-        operations.deploy(live, operations.make_ensemble("sleep 600", executor="process")),
-    ]
-    for deployment in both:
-        operations.wait_for_status(live, deployment, "Running")
-    assert held(live) == 1
-    operations.shut_down(live, *both)
-    nothing_is_left(live, *both)

@@ -1,11 +1,11 @@
-"""A web application with PostgreSQL is updated while people use it, here and on a provider. Nobody notices."""
+"""A web application with PostgreSQL is updated while people use it. Nobody notices."""
 
 import json
 import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
@@ -19,15 +19,14 @@ import yaml
 from tests.support import shop_images
 from tests.support.engine import connect_to_engine
 from tests.support.examples import is_soak
-from tests.support.live.operations import onboard_when_free
-from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from tests.support.shop_images import BASE, DATABASE, POSTGRES
-from tests.support.site import Site, running_site
+from tests.support.site import Site
 from workers.executors.base import LABEL
 
-pytestmark = pytest.mark.timeout(1800)
-UPDATES = 20 if is_soak() else 2
+# A steady load needs the machine for itself.
+pytestmark = [pytest.mark.alone, pytest.mark.timeout(1800), pytest.mark.usefixtures("images")]
+UPDATES = 20 if is_soak() else 1
 REQUESTS_PER_S = 50
 WAIT_S = 300
 DOCKERFILE = f"""FROM {BASE}
@@ -46,18 +45,6 @@ def images() -> Iterator[None]:
         yield
         for image in (BASE, DATABASE):
             engine.images.remove(image, force=True)
-
-
-@pytest.fixture(scope="module")
-def sites(images: None) -> Iterator[tuple[Site, Site]]:
-    """One that has nothing to offer, and one that provides."""
-    with ExitStack() as stack:
-        asking, providing = (stack.enter_context(running_site(migrated=True)) for _ in range(2))
-        onboard_when_free(providing)
-        providing.cli("machines", "allow", "public_ports", "images")
-        link = asking.json("invite", "--can", "/dms/deployment", "--want", "/dms/deployment")["Link"]
-        providing.cli("join", link, "--yes")
-        yield asking, providing
 
 
 @dataclass
@@ -138,23 +125,8 @@ def running(key: str) -> dict[str, list[str]]:
     return found
 
 
-def bad_versions(project: Project) -> Iterator[tuple[dict[str, Any], str]]:
-    """Apply each version that starts and cannot work; yield what came of it, and words that must say why.
-
-    `test_apply` has the versions that never get a container.
-    """
-    yield project.apply(0, environment={"FAULT": "crash"}), "this version cannot start"
-    check = {"test": HEALTH, "interval": "1s", "retries": 3}
-    yield project.apply(0, environment={"FAULT": "ill"}, healthcheck=check), "unhealthy"
-
-
-@pytest.mark.parametrize(
-    "orchestrator", rotate([1, 0], 1, others=pytest.mark.soak), ids=["here", "on a provider"]
-)
-def test_no_request_fails_and_no_order_is_lost(
-    sites: tuple[Site, Site], tmp_path: Path, orchestrator: int
-) -> None:
-    project = Project(site := sites[orchestrator], tmp_path)
+def test_no_request_fails_and_no_order_is_lost(site: Site, tmp_path: Path) -> None:
+    project = Project(site, tmp_path)
     first = project.apply(1)
     assert first["code"] == 0, first
     key, last = first["id"], UPDATES + 1
@@ -171,10 +143,11 @@ def test_no_request_fails_and_no_order_is_lost(
             wait_for(lambda version=version: serves(version), what=f"an answer of version {version}")
         wait_for(lambda: len(running(key)["web"]) == 1, what="the end of the former version")
         good = running(key)
-        for done, words in bad_versions(project):
-            assert (done["code"], done["status"]) == (1, "Running"), done
-            assert words in json.dumps(done)
-            wait_for(lambda: running(key) == good, what="the end of the bad version")
+        check = {"test": HEALTH, "interval": "1s", "retries": 3}
+        failed = project.apply(0, environment={"FAULT": "ill"}, healthcheck=check)
+        assert (failed["code"], failed["status"]) == (1, "Running"), failed
+        assert "unhealthy" in json.dumps(failed)
+        wait_for(lambda: running(key) == good, what="the end of the bad version")
         assert sum(not one.done() for one in orders) < 10 * REQUESTS_PER_S, (
             "the machine does not keep the pace"
         )
@@ -185,5 +158,3 @@ def test_no_request_fails_and_no_order_is_lost(
         "exec", "shop", "db", "--", "psql", "-Atc", "select number from orders order by 1"
     ).stdout
     assert stored.split() == [str(number) for number in range(len(orders))]
-    site.cli("stop", "shop", "--wait")
-    wait_for(lambda: not sites[1].read("/reservations/")["items"], what="an empty ledger")

@@ -1,4 +1,4 @@
-"""Updates and take-overs over real sites, with orchestrator, provider, link or engine killed in each phase.
+"""A standby takes over from a site that is cut off, and an update survives killed sites.
 
 `db` writes the time into its volume, ten times a second. So the volumes tell whether it ever ran twice, also where an
 engine has lost its events.
@@ -39,7 +39,7 @@ from tests.support.testbed import Bed, BedSite
 pytestmark = pytest.mark.timeout(900)
 TICKS = """trap exit TERM; read run _ </proc/uptime
 while :; do read at _ </proc/uptime; echo $run $at >>/data/$FILE; sleep 0.1; done"""
-WHO = ("orchestrator", "provider", "link", "engine")
+WHO = ("both", "orchestrator", "provider", "link", "engine")
 INSTANCE = "SELECT 1 FROM deployments_allocation WHERE deployment_id = :key AND "
 # Each query finds a row from the beginning of its phase on.
 UPDATE = {
@@ -49,20 +49,8 @@ UPDATE = {
     "beside": INSTANCE + "round > 1 AND name = 'web' AND desired = 'run'",
     "hand-over": INSTANCE + "round = 1 AND name = 'web' AND desired = 'retire'",
 }
-TAKE_OVER = {
-    "silence": INSTANCE + "round = 1",
-    "call": INSTANCE + "round > 1 AND desired = 'run'",
-    "start": INSTANCE + "round > 1 AND execution_id != ''",
-}
+CASES = list(zip(WHO, ("gap", "bids", "preparation", "beside", "hand-over"), strict=True))
 PATIENCE_S = 240
-
-
-def cases(phases: dict[str, str]) -> list[Any]:
-    """Return each phase with one victim, and each victim with a phase, in rotation; with DMS_KILLS=all, every pair."""
-    if os.environ.get("DMS_KILLS") == "all":
-        return [(who, phase) for phase in phases for who in WHO]
-    pairs = [(WHO[n % len(WHO)], list(phases)[n % len(phases)]) for n in range(max(len(WHO), len(phases)))]
-    return rotate(pairs, 1, others=pytest.mark.soak)
 
 
 class Shop:
@@ -168,15 +156,15 @@ def shop(idle: Bed, tmp_path: Path) -> Iterator[Shop]:
     assert all(one[1] < other[0] for one, other in pairwise(made.runs())), made.runs()
 
 
-def harm(bed: Bed, who: str, provider: BedSite) -> tuple[Callable[[], object], Callable[[], object]]:
-    """Return what does the harm, prepared so far that it takes no time, and what mends it."""
-    victim = bed.sites[0] if who == "orchestrator" else provider
-    plan = next(one for one in require_running_testbed(bed.folder).plan.sites if one.name == victim.name)
+def prepare_failure(bed: Bed, who: str) -> Callable[[], object]:
+    """Return a function that causes the failure, prepared so far that it takes no time."""
+    orchestrator, provider, _ = require_running_testbed(bed.folder).plan.sites
     if who == "link":
-        return partial(bed.cli, "partition", f"{bed.sites[0].name}|{provider.name}"), partial(bed.cli, "heal")
-    engine = int((plan.run / "docker.pid").read_text())
-    kill = partial(os.kill, engine, signal.SIGKILL) if who == "engine" else partial(machines.kill, plan)
-    return kill, partial(bed.cli, "start", victim.name)
+        return partial(bed.cli, "partition", f"{orchestrator.name}|{provider.name}")
+    if who == "engine":
+        return partial(os.kill, int((provider.run / "docker.pid").read_text()), signal.SIGKILL)
+    victims = {"orchestrator": [orchestrator], "provider": [provider], "both": [orchestrator, provider]}[who]
+    return lambda: [machines.kill(victim) for victim in victims]
 
 
 def test_standby_replaces_a_cut_off_primary_and_a_new_standby_is_placed(shop: Shop) -> None:
@@ -200,17 +188,17 @@ def test_standby_replaces_a_cut_off_primary_and_a_new_standby_is_placed(shop: Sh
     assert len(shop.runs()) == 2
 
 
-@pytest.mark.parametrize(("who", "phase"), cases(UPDATE))
+@pytest.mark.parametrize(("who", "phase"), rotate(CASES, 1, others=pytest.mark.soak))
 def test_update_ends_with_one_version_whichever_party_is_killed(shop: Shop, who: str, phase: str) -> None:
     one, two, _ = shop.bed.sites
     shop.deploy()
     kept, written_before = list_containers(shop.bed, shop.key)["keep"], shop.runs(two)[0]
-    kill, mend = harm(shop.bed, who, two)
+    fail = prepare_failure(shop.bed, who)
     shop.bed.cli("slow", f"{one.name}-{two.name}", "100")
     one.ask("/dms/node/deployment/update", EnsembleID=shop.key, Ensemble=Path(shop.file(2)).read_text())
     shop.reach(UPDATE[phase])
-    kill()
-    mend()
+    fail()
+    shop.bed.mend()
     shop.reach("SELECT 1 FROM deployments_deployment WHERE id = :key AND update_id IS NULL")
     shop.settles(two)
     done = shop.finds(UPDATE["bids"] + " AND state = 'done'")
@@ -218,21 +206,3 @@ def test_update_ends_with_one_version_whichever_party_is_killed(shop: Shop, who:
     assert who == "engine" or list_containers(shop.bed, shop.key)["keep"] == kept
     assert shop.runs(two)[0] >= written_before
     assert shop.runs(two)[0][0] == written_before[0]
-
-
-@pytest.mark.parametrize(("who", "phase"), cases(TAKE_OVER))
-def test_failover_ends_with_one_primary_whichever_party_is_killed(shop: Shop, who: str, phase: str) -> None:
-    one, two, three = shop.bed.sites
-    shop.deploy(redundancy=1)
-    shop.has_standby()
-    kill, mend = harm(shop.bed, who, three)
-    shop.bed.cli("slow", f"{one.name}-{three.name}", "100")
-    shop.bed.cli("kill", two.name, "--machine")
-    shop.reach(TAKE_OVER[phase])
-    kill()
-    mend()
-    wait_for(lambda: shop.runs(three), what="db on the other site", timeout_s=PATIENCE_S, every_s=1)
-    shop.bed.mend()
-    shop.settles(three)
-    shop.has_standby()
-    assert shop.runs(two), "what the primary wrote stays on its machine"

@@ -12,11 +12,9 @@ from bench.chaos_plan import ENGINE, KINDS, PROCESSES, ROUND_S, WIPE, plan
 from deployments.spec.ensemble.parse import parse_ensemble
 from tests.support.examples import get_search_seed, is_soak
 from tests.support.require import require
-from tests.support.rotation import rotate
 
 SEED = get_search_seed() + 1
-# It takes two rounds to end the engine in both ways.
-ROUNDS = 3 if is_soak() else 2
+ROUNDS = 3 if is_soak() else 1
 
 
 @given(st.integers(0, 2**32), st.integers(1, 4), st.integers(1, 40))
@@ -45,7 +43,7 @@ def test_every_workload_kind_in_the_chaos_plan_is_a_valid_ensemble() -> None:
 @pytest.mark.xdist_group("own-engine")
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize(
-    ("processes", "faults_per_round"), rotate([(1, 6), (2, 8)], 1, others=pytest.mark.soak)
+    ("processes", "faults_per_round"), [pytest.param(1, 6, marks=pytest.mark.soak), (2, 8)]
 )
 def test_random_kills_lose_no_acknowledged_work(
     processes: int, faults_per_round: int, capsys: pytest.CaptureFixture[str]

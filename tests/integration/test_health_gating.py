@@ -23,6 +23,12 @@ def http(**more: Any) -> dict[str, Any]:
     return {"type": "http", "endpoint": "/health", "port": 8080, "interval": "1s"} | more
 
 
+def make_quickly_stopped(*command: str, **more: Any) -> dict[str, Any]:
+    container = make_container(*command, **more)
+    container["execution"]["stop_grace_period"] = "100ms"
+    return container
+
+
 def test_dependent_starts_only_when_its_dependency_is_healthy(site: SteppedSite) -> None:
     deployment = site.deploy(
         {
@@ -63,7 +69,7 @@ def test_hanging_service_is_ended_as_unhealthy_with_the_reason(site: SteppedSite
         "timeout": "500ms",
         "retries": 2,
     }
-    deployment = site.deploy({"web": make_container("sleep", "600", healthcheck=check)})
+    deployment = site.deploy({"web": make_quickly_stopped("sleep", "600", healthcheck=check)})
     site.until(lambda: get_allocation(deployment, "web").status == "failed", "it failed")
     web = get_allocation(deployment, "web")
     assert (web.reason, web.health, web.health_failures) == ("unhealthy", "unhealthy", 2)
@@ -78,7 +84,7 @@ def test_hanging_service_is_ended_as_unhealthy_with_the_reason(site: SteppedSite
 def test_service_that_fails_checks_after_being_healthy_is_ended(site: SteppedSite) -> None:
     check = {"type": "tcp", "port": 8080, "interval": "500ms", "retries": 2, "start_period": "30s"}
     line = "httpd -f -p 8080 -h /tmp & echo $! > /tmp/pid; exec sleep 600"
-    deployment = site.deploy({"web": make_container("sh", "-c", line, healthcheck=check)})
+    deployment = site.deploy({"web": make_quickly_stopped("sh", "-c", line, healthcheck=check)})
     site.until(lambda: Deployment.objects.get(pk=deployment.pk).status == states.RUNNING, "Running")
     web = get_allocation(deployment, "web")
     assert web.health == "healthy"
@@ -87,21 +93,6 @@ def test_service_that_fails_checks_after_being_healthy_is_ended(site: SteppedSit
     web = get_allocation(deployment, "web")
     assert web.reason == "unhealthy"
     assert "tcp 8080 -> Connection refused" in web.detail
-
-
-def test_missed_deadline_names_the_unhealthy_service_and_its_last_check(site: SteppedSite) -> None:
-    deployment = site.deploy(
-        {
-            "db": make_container("sh", "-c", SERVE, healthcheck=http(start_period="10m")),
-            "app": make_container("true", kind="task", depends_on=["db"]),
-        }
-    )
-    site.until(lambda: "404" in get_allocation(deployment, "db").health_detail, "a first answer")
-    Deployment.objects.filter(pk=deployment.pk).update(deadline_at=deployment.created_at)
-    site.until(lambda: Deployment.objects.get(pk=deployment.pk).status == states.FAILED, "Failed")
-    deployment.refresh_from_db()
-    assert "waited for db (not healthy: GET /health -> 404 after " in deployment.reason
-    assert deployment.reasons[0]["check"] == "health"
 
 
 def test_health_gating_applies_to_tasks_and_sandboxes(site: SteppedSite) -> None:

@@ -52,6 +52,7 @@ pytestmark = pytest.mark.django_db(transaction=True)
 __all__ = ["site"]
 
 Tree = dict[str, Any]
+QUICK_STOP = {"stop_grace_period": "100ms"}
 
 
 @pytest.fixture(scope="module")
@@ -92,13 +93,15 @@ def uploaded(owner: Identity, tmp_path: Path) -> Callable[[str, str], str]:
 
 def app(*command: str, volume: tuple[Tree, ...] = (), **execution: Any) -> Tree:
     tree = make_container(*command, depends_on=["gate"], volume=list(volume))
-    tree["execution"] |= execution
+    tree["execution"] |= QUICK_STOP | execution
     return tree
 
 
 def unbegun(site: SteppedSite, tree: Tree) -> Allocation:
     """Return an allocation without an attempt: it waits for another one, which starts with the worker's next turn."""
-    deployment = site.deploy({"gate": make_container("sleep", "600"), "app": tree})
+    gate = make_container("sleep", "600")
+    gate["execution"] |= QUICK_STOP
+    deployment = site.deploy({"gate": gate, "app": tree})
     rows = deployment.allocations.filter(name="app")
     allocation = select_allocation_relations(rows).get()
     assert (allocation.status, allocation.attempt, allocation.execution_id) == ("pending", 0, "")

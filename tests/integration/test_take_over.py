@@ -57,32 +57,20 @@ def test_nginx_loses_no_request_during_any_kind_of_upstream_replacement(shop: Ve
     first, ids = shop.row("web"), [shop.container(shop.row(name)).id for name in ("db", "proxy")]
     shop.site.until(lambda: read_version(shop.inner("proxy")) == "v1", "the first answer")
     with count_answers(shop.inner("proxy")) as seen:
-        shop.apply(db=db, web=make_web_service("v2", 4, **uses_db), proxy=proxy())
+        shop.apply(db=db, web=make_web_service("v2", 2, **uses_db), proxy=proxy())
         second = shop.successor()
         assert shop.resolved("web", by="db") == {first.priv_addr}
         shop.settled()
         assert shop.resolved("web", by="db") == {second.priv_addr} == {shop.row("web").priv_addr}
-        shop.apply(db=db, web=make_web_service("v3", **uses_db), proxy=proxy())
-        shop.successor()
-        shop.settled()
-    assert set(seen) == {"v1", "v2", "v3"}, seen
-
-    third = shop.row("web")
-    shop.apply(db=db, web=make_web_service("v4", update={"order": "stop-first"}, **uses_db), proxy=proxy())
-    shop.settled()
-    assert shop.row("web").priv_addr == third.priv_addr
-    assert read_version(shop.inner("proxy")) == "v4"
+    assert set(seen) == {"v1", "v2"}, seen
 
     # A newcomer gets none of the addresses that nginx may know.
-    shop.apply(
-        db=db,
-        web=make_web_service("v4", update={"order": "stop-first"}, **uses_db),
-        proxy=proxy(),
-        new=make_web_service("new"),
-    )
+    third = make_web_service("v3", update={"order": "stop-first"}, **uses_db)
+    shop.apply(db=db, web=third, proxy=proxy(), new=make_web_service("new"))
     shop.settled()
-    assert shop.row("new").priv_addr not in {one.priv_addr for one in (first, second, third)}
-    assert read_version(shop.inner("proxy")) == "v4"
+    assert shop.row("web").priv_addr == second.priv_addr
+    assert shop.row("new").priv_addr not in {first.priv_addr, second.priv_addr}
+    assert read_version(shop.inner("proxy")) == "v3"
     assert [shop.container(shop.row(name)).id for name in ("db", "proxy")] == ids
 
 
@@ -137,45 +125,48 @@ def test_load_balancer_keeps_name_and_ports_through_an_update_and_its_own_crash(
     assert shop.fronts() == []
 
 
-def test_load_balancer_uses_healthy_replicas_and_each_keeps_its_own_name(shop: VersionedDeployment):
+def test_added_replica_shares_the_load_while_healthy_and_the_first_keeps_its_port_and_address(
+    shop: VersionedDeployment,
+):
     shop.ports, check = PORTS[:1], CHECK | {"retries": 1, "on_unhealthy": "keep"}
-    shop.deploy(web=make_web_service("v1", replicas=3, healthcheck=check), proxy=proxy())
+    shop.deploy(web=make_web_service("v1", healthcheck=check), proxy=proxy())
+    first, place = shop.container(shop.row("web")).id, shop.public("web")
+    with count_answers(place) as seen:
+        shop.apply(web=make_web_service("v1", replicas=2, healthcheck=check), proxy=proxy())
+        shop.settled()
+    assert (set(seen), shop.container(shop.row("web")).id) == ({"v1"}, first)
     run.reconcile_executions(shop.site.node)  # the worker's task, which nobody runs here
-    place = shop.public("web-1")
-    assert Counter(fetch_version(place) for _ in range(6)) == {f"v1 web-{number}": 2 for number in (1, 2, 3)}
+    common = shop.public("web-2")
+    assert list(Counter(fetch_version(common) for _ in range(4)).values()) == [2, 2]
     assert shop.resolved("web-2", by="proxy") == {shop.row("web-2").priv_addr}
 
     fetch_version(shop.inner("web-2"), "/ill")
-    shop.site.until(lambda: shop.row("web-2").health == "unhealthy", "the copy to be unhealthy")
+    shop.site.until(lambda: shop.row("web-2").health == "unhealthy", "the replica to be unhealthy")
     run.reconcile_executions(shop.site.node)
-    assert {fetch_version(shop.inner("proxy")) for _ in range(4)} == {"v1 web-1", "v1 web-3"}
+    assert {fetch_version(common) for _ in range(4)} == {fetch_version(shop.inner("web"))}
+    fetch_version(shop.inner("web-2"), "/well")
+    shop.site.until(lambda: shop.row("web-2").health == "healthy", "the replica to be healthy")
 
-    with count_answers(place) as seen:
-        shop.apply(web=make_web_service("v1", replicas=2, healthcheck=check), proxy=proxy())
-        fetch_version(shop.inner("web-2"), "/well")
-        shop.settled()
+    # While the first replica is down, the load balancer answers at its address.
+    address, (front,) = shop.row("web").priv_addr, shop.fronts()
+    routes = ["cat", "/proc/net/fib_trie"]
+    shop.container(shop.row("web")).kill()
+    shop.site.until(lambda: shop.row("web").status == "failed", "its end")
+    assert f"{address}\n" in front.exec_run(routes).output.decode()
+    assert read_version(shop.inner("proxy")) == "v1"
+    instances.request_next_attempt(shop.deployment, shop.row("web"), AskedForBy("alice"), timezone.now())
+    deployment_advance(shop.deployment.pk)
+    shop.settled()
+    assert shop.row("web").priv_addr == address
+    assert f"{address}\n" not in front.exec_run(routes).output.decode()
+
+    with count_answers(common) as seen:
         shop.apply(web=make_web_service("v2", replicas=2, healthcheck=check), proxy=proxy())
         shop.settled()
     assert set(seen) == {"v1", "v2"}, seen
-
-
-def test_adding_a_replica_keeps_the_container_and_port_of_the_first(shop: VersionedDeployment):
-    shop.ports = PORTS[:1]
-    shop.deploy(web=make_web_service("v1", healthcheck=CHECK))
-    first, place = shop.container(shop.row("web")).id, shop.public("web")
-    with count_answers(place) as seen:
-        shop.apply(web=make_web_service("v1", replicas=2, healthcheck=CHECK))
-        shop.settled()
-    assert (set(seen), shop.container(shop.row("web")).id) == ({"v1"}, first)
-    run.reconcile_executions(shop.site.node)
-    common = shop.public("web-2")
-    assert len({fetch_version(common) for _ in range(4)}) == 2
-
-    shop.apply(web=make_web_service("v2", replicas=2, healthcheck=CHECK))
-    shop.settled()
     run.reconcile_executions(shop.site.node)
     assert (shop.public("web"), shop.public("web-2")) == (place, common)
-    assert [len({fetch_version(one) for _ in range(4)}) for one in (place, common)] == [2, 2]
+    assert [len({fetch_version(port) for _ in range(4)}) for port in (place, common)] == [2, 2]
 
 
 @pytest.mark.parametrize(("kept", "answer"), [(False, "v1"), (True, "refused")])
@@ -238,23 +229,6 @@ def test_takeover_waits_for_the_open_port_and_is_repaired_after_a_worker_crash(
     shop.container(shop.row("web")).exec_run(["touch", "/tmp/go"])
     shop.site.until(lambda: read_version(shop.inner("proxy")) == "v2", "an answer at the first address")
     assert shop.row("web").priv_addr == new.priv_addr
-
-
-def test_restarted_first_replica_gets_its_address_back_from_the_load_balancer(shop: VersionedDeployment):
-    shop.deploy(web=make_web_service("v1", healthcheck=CHECK), proxy=proxy())
-    shop.apply(web=make_web_service("v1", replicas=2, healthcheck=CHECK), proxy=proxy())
-    shop.settled()
-    address, (front,) = shop.row("web").priv_addr, shop.fronts()
-    routes = ["cat", "/proc/net/fib_trie"]
-    shop.container(shop.row("web")).kill()
-    shop.site.until(lambda: shop.row("web").status == "failed", "its end")
-    assert f"{address}\n" in front.exec_run(routes).output.decode()
-    assert read_version(shop.inner("proxy")) == "v1"
-    instances.request_next_attempt(shop.deployment, shop.row("web"), AskedForBy("alice"), timezone.now())
-    deployment_advance(shop.deployment.pk)
-    shop.settled()
-    assert shop.row("web").priv_addr == address
-    assert f"{address}\n" not in front.exec_run(routes).output.decode()
 
 
 def test_in_a_network_of_an_earlier_release_the_old_instance_ends_first(

@@ -1,32 +1,57 @@
-"""A day's work on two sites whose engines lose and delay answers."""
+"""A deployment runs once and leaves nothing behind, although the engine's responses are lost."""
 
-from contextlib import ExitStack
-from dataclasses import replace
+import tempfile
+import time
 from pathlib import Path
 
 import pytest
 
-from tests.support.examples import is_soak
-from tests.support.multisite.daily_work import run_daily_work
-from tests.support.multisite.daily_work import usual_patience as usual_patience
-from tests.support.testbed import create_testbed
-from tests.support.unreliable_engine import Faults, run_unreliable_proxy
+from deployments.models import Deployment
+from deployments.rules import states
+from deployments.services.stop import request_deployment_stop
+from deployments.statements.requests import StopRequested
+from node.models import Reservation
+from tests.support import runner as run
+from tests.support.executors.stepped_site import make_container, site
+from tests.support.unreliable_engine import run_unreliable_proxy
+from workers.executors.docker.engine import Engine
 
-pytestmark = pytest.mark.timeout(3000)
+pytestmark = pytest.mark.django_db(transaction=True)
+__all__ = ["site"]
 
 
-def test_engines_that_lose_and_delay_answers_run_nothing_twice_and_keep_nothing(tmp_path, monkeypatch):
-    monkeypatch.setenv("DMS_DOCKER_TIMEOUT_S", "10")
-    faults, sites = Faults(delay_s=12), []
-    with create_testbed("--nodes", "2") as bed, ExitStack() as proxies:
-        for site in bed.sites:
-            bed.cli("kill", site.name)
-            real = proxies.enter_context(
-                run_unreliable_proxy(Path(site.docker.removeprefix("unix://")), faults)
-            )
-            bed.cli("start", site.name)
-            sites.append(replace(site, docker=f"unix://{real}"))
-        faults.on = True
-        run_daily_work(sites, tmp_path, task_count=18 if is_soak() else 4)
-    print(faults.made, faults.seen)
-    assert min(faults.made["dropped"], faults.made["late"]) >= 5
+@pytest.fixture
+def dropped(monkeypatch):
+    """The kinds of requests whose first response the node has not received."""
+    engine = Engine()
+    engine.client().close()
+    # The path of a socket must be short.
+    with tempfile.TemporaryDirectory(prefix="dms-") as folder:
+        path = Path(folder, "engine.sock")
+        with run_unreliable_proxy(path, Path(engine.address.removeprefix("unix://"))) as kinds:
+            monkeypatch.setenv("DOCKER_HOST", f"unix://{path}")
+            yield kinds
+
+
+def test_lost_responses_start_nothing_twice_and_leave_nothing(docker_client, dropped, site):
+    started_at, node = time.time(), f"dms.node={site.node.identity.did}"
+    service = make_container("sh", "-c", "trap exit TERM; sleep 600 & wait", depends_on=["task"])
+    deployment = site.deploy({"task": make_container("true", kind="task"), "service": service})
+    rows = Deployment.objects.filter(pk=deployment.pk)
+
+    site.until(rows.filter(status__in=(states.RUNNING, *states.TERMINAL)).exists, "its start")
+    assert rows.get().status == states.RUNNING, rows.get().reason
+    request_deployment_stop(rows.get(), StopRequested("alice"))
+    site.until(rows.filter(status=states.COMPLETED).exists, "its end")
+    run.reconcile_executions(site.node)
+
+    assert dropped >= {"POST containers/create", "POST containers/start", "DELETE containers"}
+    filters = {"event": "start", "label": [node, "dms.allocation"]}
+    starts = docker_client.events(
+        since=f"{started_at:f}", until=f"{time.time():f}", filters=filters, decode=True
+    )
+    names = [event["Actor"]["Attributes"]["dms.allocation"].rpartition(".")[2] for event in starts]
+    assert names == ["task", "service"]
+    assert not docker_client.api.containers(all=True, filters={"label": f"dms.deployment={deployment.pk}"})
+    networks = [network["Name"] for network in docker_client.api.networks(filters={"label": node})]
+    assert len(networks) == len(set(networks)) and not Reservation.objects.exists()

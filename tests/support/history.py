@@ -2,10 +2,8 @@
 
 import json
 import subprocess
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from pathlib import Path
 
 EVENTS = (
     "events",
@@ -40,16 +38,6 @@ def list_runs(engine: str, since_s: float, until_s: float, label: str) -> list[R
         check=True,
     )
     return _runs_in(told.stdout, engine, label)
-
-
-@contextmanager
-def record_runs(engine: str, file: Path, label: str) -> Iterator[Callable[[], list[Run]]]:
-    """Give a function that returns what has run since the block began. The engine keeps only its last 256 events."""
-    with file.open("w") as out, subprocess.Popen(["docker", "-H", engine, *EVENTS], stdout=out) as listening:
-        try:
-            yield lambda: _runs_in(file.read_text(), engine, label)
-        finally:
-            listening.terminate()
 
 
 def _runs_in(events: str, engine: str, label: str) -> list[Run]:

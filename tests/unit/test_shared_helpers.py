@@ -8,8 +8,6 @@ IMPORT_STATEMENT = re.compile(
     r"^ *(?:from (?:tests\b|\.)\S* import (?:\([^)]*|.*)|import tests\b.*)", re.MULTILINE
 )
 TEST_MODULE_OR_CONFTEST = re.compile(r"\b(?:test_\w+|conftest)\b")
-# This module shares no helper: it runs tests of the other one again, on a site with several processes.
-ALLOWED_IMPORTS = {("tests/e2e/test_kills_of_many.py", "test_kills")}
 
 
 def test_no_file_imports_from_a_test_module_or_a_conftest():
@@ -20,4 +18,4 @@ def test_no_file_imports_from_a_test_module_or_a_conftest():
         for statement in IMPORT_STATEMENT.findall(path.read_text(encoding="utf-8"))
         for module in TEST_MODULE_OR_CONFTEST.findall(statement)
     }
-    assert imports == ALLOWED_IMPORTS
+    assert imports == set()

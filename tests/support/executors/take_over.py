@@ -40,7 +40,8 @@ def image(docker_client: DockerClient) -> str:
 
 def make_allocation(*command: str, execution: Tree | None = None, **more: Any) -> Tree:
     tree = make_container(*command, resources=SMALL, **more)
-    tree["execution"] |= {"image": versions.IMAGE} | (execution or {})
+    # As process 1, these programs ignore the stop signal.
+    tree["execution"] |= {"image": versions.IMAGE, "stop_grace_period": "100ms"} | (execution or {})
     return tree
 
 

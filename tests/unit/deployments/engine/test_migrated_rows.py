@@ -1,14 +1,17 @@
 """After the migration, the engine continues from every state in which release 0.2.0 can leave its rows."""
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
 from datetime import timedelta
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from django.apps import apps
 from django.apps.registry import Apps
-from django.db import connection
+from django.db import connection, transaction
+from django.db.migrations.exceptions import IrreversibleError
 from django.db.migrations.executor import MigrationExecutor
+from django.db.migrations.state import ProjectState
 from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
@@ -22,12 +25,12 @@ from tests.support.deployments.factories import (
     make_owner,
     parse_or_refuse,
     report_ended,
-    submit_ensemble,
 )
 
-pytestmark = pytest.mark.ci
+pytestmark = [pytest.mark.release, pytest.mark.postgresql]
 
 BEFORE = ("deployments", "0046_weight")
+CONVERSION = ("deployments", "0048_wishes_from_flags")
 FAR = "did:key:z6MkFar"
 SMALL = {"cpu": {"cores": 0.1}, "ram": {"size": "32MiB"}, "disk": {"size": "32MiB"}}
 TREE = {
@@ -287,37 +290,68 @@ CASES: tuple[Case, ...] = (
 )
 
 
-@contextmanager
-def earlier_tables() -> Iterator[Apps]:
-    """Give the tables of before the migration for the block."""
-    try:
-        yield MigrationExecutor(connection).migrate([BEFORE]).apps
-    finally:
-        executor = MigrationExecutor(connection)
-        executor.migrate(executor.loader.graph.leaf_nodes())
+def create_earlier_tables(executor: MigrationExecutor) -> ProjectState:
+    """Replace the empty tables of deployments. To migrate backwards would take several times as long."""
+    graph = executor.loader.graph
+    others = [leaf for leaf in graph.leaf_nodes() if leaf[0] != BEFORE[0]]
+    state = executor.loader.project_state([*others, BEFORE])
+    with connection.schema_editor() as editor:
+        for model in apps.get_app_config(BEFORE[0]).get_models():
+            if model._meta.can_migrate(connection):
+                editor.delete_model(model)
+    with connection.schema_editor() as editor:
+        for model in state.apps.get_app_config(BEFORE[0]).get_models():
+            if model._meta.can_migrate(connection):
+                editor.create_model(model)
+    for migration in set(graph.backwards_plan(BEFORE)) - {BEFORE}:
+        executor.recorder.record_unapplied(*migration)
+    return state
+
+
+def migrate(state: ProjectState, target: tuple[str, str] | None = None) -> ProjectState:
+    executor = MigrationExecutor(connection)
+    return executor.migrate([target] if target else executor.loader.graph.leaf_nodes(), state=state)
+
+
+def check_reversal(tables: Apps, local_key: str) -> None:
+    """The conversion can be undone only for what the earlier tables can hold. This changes no row."""
+    reverse = MigrationExecutor(connection).loader.get_migration(*CONVERSION).operations[0].reverse_code
+    editor, deployments = (
+        SimpleNamespace(connection=connection),
+        tables.get_model("deployments", "Deployment"),
+    )
+    with pytest.raises(IrreversibleError):
+        reverse(tables, editor)
+    with transaction.atomic():
+        for model in ("Share", "Part", "Job", "Allocation"):
+            tables.get_model("deployments", model).objects.exclude(deployment=local_key).delete()
+        # The next migration drops these columns, and its reversal leaves them empty.
+        deployments.objects.update(source="", ensemble={})
+        tables.get_model("deployments", "Allocation").objects.update(start_wanted=False)
+        reverse(tables, editor)
+        local = deployments.objects.get(pk=local_key)
+        assert set(local.ensemble["V1"]["allocations"]) == {"a", "b"} and local.source
+        assert [row.start_wanted for row in local.allocations.all()] == [True, True]
+        transaction.set_rollback(True)
 
 
 @pytest.mark.timeout(600)
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.release
 def test_engine_continues_from_every_state_of_release_0_2(subtests: pytest.Subtests) -> None:
     here, far, owner = make_node(), make_node(), make_owner()
     Node.objects.filter(pk=far.pk).update(site=FAR)
-    launched = submit_ensemble(here, owner, TREE).pk
-    deployment_advance(launched)
-    with earlier_tables() as tables:
-        # The way back keeps what the earlier tables can hold.
-        back = tables.get_model("deployments", "Deployment").objects.get()
-        assert set(back.ensemble["V1"]["allocations"]) == {"a", "b"} and back.source
-        assert [row.start_wanted for row in back.allocations.all()] == [True, True]
-        begun = {
-            case.__name__: case(Earlier(tables, f"{number:08}", owner.pk, here, far))
-            for number, case in enumerate(CASES)
-        }
+    state = create_earlier_tables(MigrationExecutor(connection))
+    try:
+        keys = {case: f"{number:08}" for number, case in enumerate(CASES)}
+        begun = {case: case(Earlier(state.apps, key, owner.pk, here, far)) for case, key in keys.items()}
         for steps in begun.values():
             next(steps)
-    for name, steps in begun.items():
+        state = migrate(state, CONVERSION)
+        check_reversal(state.apps, keys[restarting])
+    finally:
+        migrate(state)
+    for case, steps in begun.items():
         # On a busy machine the migrations take so long that the other site would count as lost.
         Part.objects.update(heard_at=timezone.now())
-        with subtests.test(name):
+        with subtests.test(case.__name__):
             next(steps, None)
