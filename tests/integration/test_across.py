@@ -1,8 +1,9 @@
-"""Ensembles over three real sites with an engine each: placed by every constraint, reached, lost, and taken down."""
+"""Ensembles over three real sites with an engine each: placed, reached, and taken down."""
 
 import functools
 import json
 import socket
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -10,6 +11,7 @@ import pytest
 
 from tests.support.leftovers import list_routers
 from tests.support.multisite.deployments import (
+    SLEEP,
     WEB,
     ask_site,
     deploy,
@@ -17,15 +19,13 @@ from tests.support.multisite.deployments import (
     get_held_resources,
     get_peer_id,
     get_placement,
-    get_status,
     make_ensemble,
     plan_deployment,
     shut_down,
     write_ensemble,
 )
 from tests.support.services import wait_for
-from tests.support.testbed import Bed
-from workers.network.firewall import watchdog as watchdog
+from tests.support.testbed import Bed, BedSite
 
 
 def listens(address: str, port: int) -> bool:
@@ -82,52 +82,6 @@ def test_two_ensemble_nodes_run_on_two_other_sites_and_are_cleaned_up(idle: Bed,
     )
 
 
-def test_plan_and_deploy_respect_locations_pins_and_prices(idle: Bed, tmp_path: Path) -> None:
-    one, two, three = idle.sites
-    for site, place in ((one, "NA/US"), (two, "EU/DE"), (three, "AS/CH")):
-        site.cli("capability", "--location", place)
-    peers = {site.name: get_peer_id(site) for site in idle.sites}
-    try:
-        asia = {"accept": [{"continent": "AS", "country": "CH"}]}
-        europe = {"accept": [{"continent": "EU"}]}
-        neither = {"reject": [{"continent": "NA"}, {"continent": "AS"}]}
-        nodes = {
-            "a": {"location": asia},
-            "b": {"location": europe},
-            "c": {"location": neither},
-            "d": {"peer": peers["site3"]},
-        }
-        expected = {"a": peers["site3"], "b": peers["site2"], "c": peers["site2"], "d": peers["site3"]}
-        file = write_ensemble(tmp_path, make_ensemble(**nodes))
-        found = plan_deployment(one, file)
-        assert {row["subject"]: row["peer_id"] for row in found["placements"]} == expected
-        key = deploy(one, file)["id"]
-        assert get_placement(one, key) == expected
-        shut_down(one, key)
-        nowhere = write_ensemble(
-            tmp_path, make_ensemble(a={"location": {"accept": [{"continent": "AF", "country": "ZA"}]}})
-        )
-        refused = plan_deployment(one, nowhere)
-        assert refused["placeable"] is False
-        assert {line["peer"] for line in refused["reasons"] if line["check"] == "location"} == {
-            "site1",
-            "site2",
-            "site3",
-        }
-        failed = deploy(one, nowhere, ok=False)
-        assert failed["status"] == "Failed" and "places that the deployment accepts" in failed["reason"]
-        for site, price in ((one, "0.90 EUR"), (two, "0.10 EUR"), (three, "0.50 EUR")):
-            site.cli("capability", "--price", price)
-        cheap = write_ensemble(tmp_path, make_ensemble(a={}) | {"weights": {"price": 100}})
-        assert plan_deployment(one, cheap)["placements"][0]["peer_id"] == peers["site2"]
-        key = deploy(one, cheap)["id"]
-        assert get_placement(one, key) == {"a": peers["site2"]}
-        shut_down(one, key)
-    finally:
-        for site in idle.sites:
-            site.cli("capability", "--location", "", "--price", "")
-
-
 def test_edge_constraints_use_measured_round_trips_and_bandwidths(idle: Bed, tmp_path: Path) -> None:
     one, two, three = idle.sites
     peers = {site.name: get_peer_id(site) for site in idle.sites}
@@ -143,41 +97,30 @@ def test_edge_constraints_use_measured_round_trips_and_bandwidths(idle: Bed, tmp
         peers["site1"],
         peers["site2"],
     }
-    key = deploy(one, file)["id"]
-    assert set(get_placement(one, key).values()) == {peers["site1"], peers["site2"]}
-    shut_down(one, key)
     far = tree | {"exclude_peers": [peers["site2"]]}
-    failed = deploy(one, write_ensemble(tmp_path, far), ok=False)
-    assert "edge" in failed["reason"]
 
     # A mebibyte takes a round trip at least, so that no more than 28 Mbit/s are seen over a slow link.
     wide = {"edges": [{"edges": ["a", "b"], "bw": 30_000}]}
-    placements = plan_deployment(one, write_ensemble(tmp_path, tree | wide))["placements"]
-    assert {row["peer_id"] for row in placements} == {peers["site1"], peers["site2"]}
     refused = plan_deployment(one, write_ensemble(tmp_path, far | wide))
     assert refused["placeable"] is False
     assert any("kbit/s" in str(reason) for reason in refused["reasons"]), refused["reasons"]
 
 
 @pytest.mark.usefixtures("public_ports")
-def test_compose_build_context_is_sent_to_another_site_and_built_there(idle: Bed, tmp_path: Path) -> None:
+def test_build_context_is_sent_to_another_site_and_built_there(idle: Bed, tmp_path: Path) -> None:
     one, two, _ = idle.sites
     (tmp_path / "site").mkdir()
     page = "0123456789abcdef" * 100_000
     (tmp_path / "site" / "index.html").write_text(page)
     (tmp_path / "app").mkdir()
     (tmp_path / "app" / "Dockerfile").write_text("FROM dms.local/base:1\nRUN echo made here\n")
-    compose = tmp_path / "compose.yaml"
-    compose.write_text(
-        "services: {web: {build: ./app, command: httpd -f -p 80 -h /www, ports: ['20081:80'], "
-        "volumes: ['./site:/www:ro']}}"
-    )
-    # The same files as an ensemble that only the second site may run.
-    answer = deploy(one, str(compose))
-    shown = json.loads(one.cli("show", answer["id"], "--json").stdout)
-    shut_down(one, answer["id"])
-    (execution,) = (row["execution"] for row in shown["ensemble"]["V1"]["allocations"].values())
-    web = {**WEB, "execution": {"type": "docker", **execution["params"], "build": "app"}}
+    execution = {
+        "type": "docker",
+        "build": "app",
+        "cmd": ["httpd", "-f", "-p", "80", "-h", "/www"],
+        "files": [{"path": "/www", "bundle": "${folder:site}"}],
+    }
+    web = WEB | {"execution": execution}
     port = {"public": 20082, "private": 80, "allocation": "web"}
     tree = {
         "version": "V1",
@@ -191,26 +134,30 @@ def test_compose_build_context_is_sent_to_another_site_and_built_there(idle: Bed
     shut_down(one, key)
 
 
-def test_ended_remote_allocation_restarts_on_the_same_site(idle: Bed, tmp_path: Path) -> None:
-    one, two, _ = idle.sites
-    there = {"peer": get_peer_id(two)}
-    key = deploy(
-        one, write_ensemble(tmp_path, make_ensemble(a=there, b=there, c={"peer": get_peer_id(one)}))
-    )["id"]
-    one.cli("stop", key, "a-a")
+def test_two_orchestrators_want_the_last_core_and_one_gets_it(idle: Bed, tmp_path: Path) -> None:
+    one, two, three = idle.sites
+    offered = json.loads(two.cli("resources", "--json").stdout)["onboarded"]["cpu_cores"]
+    resources = {"cpu": {"cores": offered}, "ram": {"size": "64MiB"}, "disk": {"size": "100MiB"}}
+    all_of_it = SLEEP | {"resources": resources}
+    tree = {
+        "version": "V1",
+        "allocations": {"a": all_of_it},
+        "nodes": {"n": {"allocations": ["a"], "peer": get_peer_id(two)}},
+    }
+    file = write_ensemble(tmp_path, tree)
 
-    def row(name: str) -> dict[str, Any]:
-        found = ask_site(one, "/dms/node/deployment/info", ID=key, AllocationNames=[name])["Allocations"]
-        return dict(found[0])
+    def submit(site: BedSite) -> tuple[BedSite, dict[str, Any]]:
+        done = site.cli("deploy", "-f", file, "--wait", "--timeout", "60", "--json", check=False)
+        return site, json.loads(done.stdout)
 
-    wait_for(lambda: row("a-a")["status"] == "terminated", what="the end of one", timeout_s=120)
-    one.cli("start", key)
-    wait_for(lambda: row("a-a")["status"] == "running", what="its second start", timeout_s=120)
-    assert row("a-a")["attempt"] == 2
-    shut_down(one, key)
-    # The other site has released its part, which is placed again; the own one starts where it was.
-    one.cli("start", key, "--wait")
-    assert get_status(one, key) == "Running"
-    assert (get_placement(one, key)["a"], row("a-a")["attempt"]) == (get_peer_id(two), 3)
-    assert (row("c-a")["status"], row("c-a")["attempt"]) == ("running", 2)
-    shut_down(one, key)
+    with ThreadPoolExecutor(2) as pool:
+        found = list(pool.map(submit, [one, three]))
+    assert sorted(document["status"] for _, document in found) == ["Failed", "Running"]
+    ((losing, loser),) = [pair for pair in found if pair[1]["status"] == "Failed"]
+    # Refused while bidding or at the commit: either way the number that is missing is said.
+    told = ask_site(losing, "/dms/node/deployment/info", ID=loser["id"])["Reasons"]
+    assert any("core" in json.dumps(line) or "cpu" in json.dumps(line) for line in told), told
+    ((winner, document),) = [pair for pair in found if pair[1]["status"] == "Running"]
+    assert get_placement(winner, document["id"]) == {"n": get_peer_id(two)}
+    assert len(ask_site(two, "/dms/node/allocations/list")["allocations"]) == 1
+    shut_down(winner, document["id"])

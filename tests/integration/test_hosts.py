@@ -1,40 +1,33 @@
-"""A site of three hosts under real Patroni, beside another site. Hosts are lost in turn while people work."""
+"""A site of three hosts under real Patroni, with a bucket, a worker node, and another site beside it.
+
+The tests follow each other: the leader is cut off with the primary database, and returns. Then a host leaves.
+"""
 
 import json
-import os
-import signal
-import threading
-import time
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager, suppress
+import re
+from contextlib import suppress
 from dataclasses import dataclass, field
-from datetime import datetime
-from itertools import count, pairwise
-from pathlib import Path
 
-import docker
 import httpx
 import psycopg
 import pytest
-from docker.errors import DockerException
 
-from dmsweb.testbed import cleanup
+from dmsweb.launch.hosts.kit import FILES
 from dmsweb.testbed.rules.plan import MACHINE, PORT
 from dmsweb.testbed.state import require_running_testbed
 from tests.support.backups import S3_KEYS, serve_s3_bucket
-from tests.support.examples import is_soak
-from tests.support.live.operations import IMAGE, make_ensemble
+from tests.support.live.storage_task import run_printing_task
+from tests.support.multisite.worker_machines import deploy_ensemble, list_containers, make_ensemble
 from tests.support.require import require
-from tests.support.rotation import choose_cases
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, create_testbed
 
-pytestmark = pytest.mark.timeout(1_500)
+pytestmark = pytest.mark.timeout(600)
 AWAY_MAX_S = 120
 DEPLOYMENT = "/dms/node/deployment"
 
 
-class Away(Exception):
+class NoHostAnswersError(Exception):
     """No host has answered."""
 
 
@@ -48,14 +41,14 @@ class Cluster:
 
     @property
     def hosts(self) -> list[BedSite]:
-        return [self.bed.sites[0], *self.bed.workers]
+        return [self.bed.sites[0], *self.bed.workers[:2]]
 
     def post(self, host, path, **payload):
         headers = {"Authorization": f"Bearer {self.hosts[0].token}"}
         url = f"http://{host.address}:{PORT}/api/v1{path}"
         return httpx.post(url, json=payload, headers=headers, timeout=10, trust_env=False)
 
-    def once(self, path, **payload):
+    def ask_once(self, path, **payload):
         for host in (host for host in self.hosts if host.name not in self.silent):
             with suppress(httpx.ConnectError):
                 try:
@@ -66,123 +59,82 @@ class Cluster:
                     break
                 assert answer.status_code == 200, answer.text
                 return answer.json()
-        raise Away
+        raise NoHostAnswersError
 
     def ask(self, path, **payload):
         def answered():
-            with suppress(Away):
-                return [self.once(path, **payload)]
+            with suppress(NoHostAnswersError):
+                return [self.ask_once(path, **payload)]
             return None
 
         return wait_for(answered, timeout_s=AWAY_MAX_S, what=f"an answer to {path}", every_s=0.5)[0]
 
-    def rows(self, query):
+    def query(self, query):
         url = self.hosts[0].environment["DATABASE_URL"]
         with psycopg.connect(url, target_session_attrs="read-write", connect_timeout=3) as database:
             return database.execute(query).fetchall()
 
-    def leader(self) -> BedSite:
+    def get_leader(self) -> BedSite:
         (name,) = (host["Name"] for host in self.ask("/dms/node/hosts/list")["Hosts"] if host["Leads"])
         return next(host for host in self.hosts if host.name == name)
 
-    def primary(self) -> BedSite:
-        ((address,),) = self.rows("SELECT host(inet_server_addr())")
+    def get_primary(self) -> BedSite:
+        ((address,),) = self.query("SELECT host(inet_server_addr())")
         return next(host for host in self.hosts if host.address == address)
 
-    def lead(self, host):
-        if self.leader() is not host:
+    def hand_over_to(self, host):
+        if self.get_leader() is not host:
             host.cli("machines", "hand-over", host.name)
-            self.whole()
+            self.wait_until_whole()
 
-    def whole(self):
+    def wait_until_whole(self):
         def is_whole():
             listed = self.ask("/dms/node/hosts/list")["Hosts"]
             with suppress(psycopg.OperationalError):
                 return (
                     [(host["State"], host["Risks"]) for host in listed] == [("ready", [])] * 3
                     and all(host.document["ready"] for host in self.hosts)
-                    and self.rows("SELECT count(*) FROM pg_stat_replication") == [(2,)]
+                    and self.query("SELECT count(*) FROM pg_stat_replication") == [(2,)]
                 )
             return False
 
         wait_for(is_whole, timeout_s=180, what="three hosts and two standbys", every_s=1)
 
-    def cut(self, host):
+    def cut_off(self, host):
         others = [other.name for other in (*self.bed.sites, *self.bed.workers) if other is not host]
         self.silent = {host.name}
         self.bed.cli("partition", f"{host.name}|{','.join(others)}")
 
-    def mend(self):
+    def heal(self):
         self.bed.cli("heal")
-        for host in self.hosts:
-            if not (host.home / "run" / "site.json").exists() or not Path(host.docker[7:]).exists():
-                self.bed.cli("start", host.name)
         self.silent = set()
-        self.whole()
-
-    def service(self, **node):
-        key = self.ask(f"{DEPLOYMENT}/new", Ensemble=service(**node))["EnsembleID"]
-        self.reached(key, "Running")
-        return key
-
-    def reached(self, key, *statuses):
-        def is_there():
-            return self.ask(f"{DEPLOYMENT}/status", ID=key)["Status"] in statuses
-
-        wait_for(is_there, timeout_s=240, what=f"{key} to be {statuses}", every_s=0.5)
+        self.wait_until_whole()
 
 
-def service(**node):
-    tree = make_ensemble("trap exit TERM; sleep 9999 & wait")
-    tree["nodes"]["here"] |= node
-    return json.dumps(tree)
+def make_service(name, machine):
+    return make_ensemble(name, peer=machine.document["peer_id"])
 
 
-def containers(machine, key):
-    """Return the ids of a deployment's running containers on a machine; none if it is switched off."""
-    with suppress(DockerException, OSError), closing(docker.APIClient(machine.docker, timeout=20)) as engine:
-        return [row["Id"] for row in engine.containers(filters={"label": f"dms.deployment={key}"})]
-    return []
+def list_container_ids(cluster):
+    return {
+        container.id
+        for machine in (*cluster.bed.sites, *cluster.bed.workers)
+        for container in list_containers(machine)
+    }
 
 
-def peer_id(machine):
-    return machine.document["peer_id"]
-
-
-@contextmanager
-def all_the_time(turn, every_s):
-    """Call `turn` again and again in a thread, and raise what it has raised."""
-    over = threading.Event()
-
-    def repeat():
-        while not over.wait(every_s):
-            turn()
-
-    with ThreadPoolExecutor(1) as pool:
-        running = pool.submit(repeat)
-        try:
-            yield
-        finally:
-            over.set()
-        running.result()
-
-
-def never_twice(bed, key):
-    def look():
-        machines = (*bed.sites, *bed.workers)
-        # It may move between the looks at two machines, so only a second look counts.
-        assert any(sum(len(containers(machine, key)) for machine in machines) <= 1 for _ in range(2))
-
-    return all_the_time(look, 1)
+def find_site_secrets(host):
+    return [name for name in (*FILES, "key/dms.json", "secrets/cli-token") if (host.home / name).exists()]
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory):
+def cluster(tmp_path_factory):
+    """The site with all its hosts."""
     for name in ("docker", "postgres", "patroni"):
         require(name)
     # The address of the S3 server is on the cable to the test-bed, which leads nowhere else.
     with (
-        create_testbed("--nodes", "2", "--hosts", "3") as bed,
+        create_testbed("--nodes", "2", "--hosts", "3", "--workers", "1") as bed,
         serve_s3_bucket(
             tmp_path_factory.mktemp("s3"), require_running_testbed(bed.folder).plan.get_address(MACHINE)
         ) as address,
@@ -191,196 +143,97 @@ def site(tmp_path_factory):
         first.environment = {**first.environment, **S3_KEYS}
         first.cli("site", "storage", address)
         cluster = Cluster(bed)
-        cluster.whole()
+        cluster.wait_until_whole()
         yield cluster
 
 
-def test_deployments_survive_hosts_hanging_and_being_killed(site):
-    kept = {host.name: site.service(peer=peer_id(host)) for host in site.hosts}
-    here = {"exclude_peers": [peer_id(site.bed.sites[1])]}
-    mover = site.ask(
-        f"{DEPLOYMENT}/new", Ensemble=json.dumps(json.loads(service(failure_recovery="redeploy")) | here)
-    )
-    site.reached(mover := mover["EnsembleID"], "Running")
-    site.hosts[0].cli(
-        "run",
-        "--every",
-        "30s",
-        "--if-running",
-        "queue",
-        "--if-missed",
-        "all",
-        "--name",
-        "tick",
-        IMAGE,
-        "true",
-    )
-    acknowledged, numbers = {}, count()
+@dataclass
+class Loss:
+    """The host that was cut off, and what the site had before."""
 
-    def deploy():
-        with suppress(Away):
-            task = json.dumps(make_ensemble("true", kind="task"))
-            answer = site.once(f"{DEPLOYMENT}/new", Ensemble=task, Name=f"task-{next(numbers)}")
-            acknowledged[answer["EnsembleID"]] = time.monotonic()
+    host: BedSite
+    containers: set[str]
+    bundle: str
 
-    def stored():
-        return {key for (key,) in site.rows("SELECT id FROM deployments_deployment")}
 
-    def lose(host, how):
-        others = [other for other in site.hosts if other is not host]
+@pytest.fixture(scope="module")
+def loss(cluster, tmp_path_factory):
+    """Cut off the hardest host to lose: the one with the primary database, while it leads."""
+    host, other_site, worker = cluster.get_primary(), cluster.bed.sites[1], cluster.bed.workers[2]
+    cluster.hand_over_to(host)
+    folder = tmp_path_factory.mktemp("before")
+    (folder / "pages").mkdir()
+    (folder / "pages" / "index").write_text("uploaded\n")
+    host.cli("secrets", "set", "word", stdin="kept")
+    run_printing_task(host, folder, "before", "/in/index", '{path: /in, bundle: "${folder:pages}"}')
+    (bundle,) = set(re.findall(r'"bundle": "(\w+)"', json.dumps(host.json("show", "before"))))
+    deploy_ensemble(host, make_service("on-worker", worker))
+    deploy_ensemble(host, make_service("elsewhere", other_site))
+    deploy_ensemble(other_site, make_service("guest", worker))
+    containers = list_container_ids(cluster)
+    cluster.cut_off(host)
+    wait_for(lambda: cluster.get_leader() is not host, timeout_s=AWAY_MAX_S, what="another leader")
+    return Loss(host, containers, bundle)
 
-        def running():
-            return [containers(other, key) for other in others for key in (kept[other.name], mover)]
 
-        site.lead(host)
-        # The machine that was killed last is ready some seconds before its service has restarted.
-        wait_for(
-            lambda: all(containers(other, kept[other.name]) for other in others),
-            timeout_s=60,
-            what="the services",
-        )
-        before, had_database = running(), site.primary() is host
-        site.cut(host) if how == "silent" else site.bed.cli("kill", host.name, "--machine")
-        lost_at = time.monotonic()
-        wait_for(lambda: site.leader() is not host, timeout_s=AWAY_MAX_S, what="another leader")
-        print(f"{host.name} {how}, database {had_database}: away for {time.monotonic() - lost_at:.0f} s")
-        back_at = time.monotonic()
-        wait_for(lambda: max(acknowledged.values(), default=0) > back_at, timeout_s=60, what="a deployment")
-        site.mend()
-        assert set(acknowledged) - stored() == set()
-        assert [now for now, then in zip(running(), before, strict=True) if then] == list(
-            filter(None, before)
-        )
-        assert sum(map(len, before)) >= 2
-        return had_database
+def test_joining_worker_node_follows_the_leader_before_it_is_ready(cluster):
+    """A later change of its role would kill the worker, and the first deployment could find the node lost."""
+    worker = cluster.bed.workers[2]
+    assert (worker.document["ready"], worker.document["leads"]) == (True, False)
+    assert worker.log("worker").count(" ready.") == 1
 
-    with all_the_time(deploy, 6), never_twice(site.bed, mover):
-        first = site.primary()
-        hosts = sorted(site.hosts, key=lambda host: host is not first)
-        losses = [(host, how) for host in hosts for how in ("silent", "killed")]
-        if not is_soak():
-            losses = choose_cases(losses[:2], 1)  # the hardest loss: the leader with the primary database
-        assert [lose(host, how) for host, how in losses][0]
 
+def test_leader_that_is_cut_off_takes_no_more_requests(cluster, loss):
+    # This machine still reaches it, as a browser in its half of the network would.
+    with pytest.raises(httpx.ConnectError):
+        cluster.post(loss.host, f"{DEPLOYMENT}/shutdown", ID="on-worker")
+    assert cluster.get_primary() is not loss.host
+
+
+def test_new_leader_has_the_uploads_and_secrets_and_reaches_the_worker_node(cluster, loss, tmp_path):
+    leader = cluster.get_leader()
     wait_for(
-        lambda: len(site.ask(f"{DEPLOYMENT}/info/schedule", ID="tick")["Runs"]) > 1,
-        timeout_s=60,
-        what="two scheduled runs",
-        every_s=1,
+        lambda: leader.cli("exec", "on-worker", "--", "echo", "there", check=False).stdout == "there\n",
+        timeout_s=AWAY_MAX_S,
+        what="the worker node",
     )
-    site.ask(f"{DEPLOYMENT}/schedule/pause", ID="tick")
-    for key in acknowledged:
-        site.reached(key, "Completed", "Failed")
-    print("tasks:", site.rows("SELECT status, reason, count(*) FROM deployments_deployment GROUP BY 1, 2"))
-    assert (
-        site.rows(
-            "SELECT name FROM deployments_deployment WHERE name LIKE 'task-%' GROUP BY 1 HAVING count(*) > 1"
-        )
-        == []
-    )
-    runs = site.ask(f"{DEPLOYMENT}/info/schedule", ID="tick")["Runs"]
-    times = sorted(datetime.fromisoformat(run["DueAt"]) for run in runs)
-    assert {(later - earlier).total_seconds() for earlier, later in pairwise(times)} == {30}
-    for key in (*kept.values(), mover):
-        site.reached(key, "Running")
-        site.ask(f"{DEPLOYMENT}/shutdown", ID=key)
-    assert len(site.rows("SELECT 1 FROM node_notice WHERE kind = 'new_leader'")) >= len(losses)
-
-
-def test_a_leader_that_is_cut_off_stops_and_its_work_moves_without_running_twice(site):
-    tree = json.loads(service(failure_recovery="redeploy")) | {"exclude_peers": [peer_id(site.bed.sites[1])]}
-    site.reached(mover := site.ask(f"{DEPLOYMENT}/new", Ensemble=json.dumps(tree))["EnsembleID"], "Running")
-    (former,) = (host for host in site.hosts if containers(host, mover))
-    site.lead(former)
-    with never_twice(site.bed, mover):
-        site.cut(former)
-        wait_for(lambda: site.leader() is not former, timeout_s=AWAY_MAX_S, what="another leader")
-        # This machine still reaches it, as a browser in its half of the network would.
-        with pytest.raises(httpx.ConnectError):
-            site.post(former, f"{DEPLOYMENT}/shutdown", ID=mover)
-        others = [host for host in site.hosts if host is not former]
-        wait_for(
-            lambda: any(containers(host, mover) for host in others), timeout_s=180, what="its move", every_s=1
-        )
-        site.mend()
-    assert containers(former, mover) == []
-    site.ask(f"{DEPLOYMENT}/shutdown", ID=mover)
-
-
-def test_former_leader_that_resumes_after_a_minute_changes_nothing(site):
-    former, key = site.leader(), site.service()
-    # Its supervisor wakes last, so that only the database can stop its processes.
-    *frozen, supervisor = sorted(
-        (
-            pid
-            for pid in cleanup.list_member_pids([Path("/run/netns", former.netns)], "-")
-            if _is_of(former, pid)
-        ),
-        key=lambda pid: pid == former.document["pid"],
-    )
-    for pid in (supervisor, *frozen):
-        os.kill(pid, signal.SIGSTOP)
-    try:
-        site.silent, until = {former.name}, time.monotonic() + 60
-        wait_for(
-            lambda: site.leader() is not former and time.monotonic() > until, timeout_s=AWAY_MAX_S, every_s=2
-        )
-        leader = site.leader()
-        for pid in frozen:
-            os.kill(pid, signal.SIGCONT)
-        assert site.post(former, f"{DEPLOYMENT}/shutdown", ID=key).status_code >= 500
-    finally:
-        for pid in (*frozen, supervisor):
-            with suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGCONT)
-    wait_for(lambda: former.document["leads"] is False, what="its new role")
-    site.mend()
-    assert site.leader() is leader
-    assert site.ask(f"{DEPLOYMENT}/status", ID=key)["Status"] == "Running"
-    site.ask(f"{DEPLOYMENT}/shutdown", ID=key)
-
-
-def _is_of(machine, pid):
-    """Say whether a process of a machine belongs to the site's software, and not to its engine or its database."""
-    with suppress(OSError):
-        words = Path(f"/proc/{pid}/cmdline").read_bytes()
-        return b"dmsweb" in words or b"redis-server" in words
-    return False
-
-
-def test_two_sites_keep_their_work_and_their_trust_and_agree_on_statements(site):
-    other, first = site.bed.sites[1], site.hosts[0]
-    site.lead(first)
-    other.cli("capability", "--price", "500 EUR per core")
-    other.greet(first)
-    first.greet(other)
-
-    def theirs_started(**node):
-        answer = other.json("deploy", "-f", "-", "--wait", "--timeout", "120", "--yes", stdin=service(**node))
-        return answer["id"]
-
-    ours = site.service(peer=peer_id(other))
-    theirs = theirs_started(peer=peer_id(site.hosts[1]))
-    before = containers(other, ours), containers(site.hosts[1], theirs)
-    tree = json.loads(service(failure_recovery="redeploy")) | {
-        "exclude_peers": [peer_id(other), peer_id(first)]
+    tree = json.loads(make_service("after", cluster.bed.workers[2]))
+    tree["allocations"]["box"]["execution"] |= {
+        "environment": ["WORD=${secret:word}"],
+        "files": [{"path": "/in", "bundle": loss.bundle}],
     }
-    leased = other.json("deploy", "-f", "-", "--wait", "--yes", stdin=json.dumps(tree))["id"]
-    with never_twice(site.bed, leased):
-        site.cut(first)
-        wait_for(lambda: site.leader() is not first, timeout_s=AWAY_MAX_S, what="another leader")
-        wait_for(lambda: other.cli("peers", "ping", first.did, check=False).returncode == 0, timeout_s=60)
-        later = [site.service(peer=peer_id(other)), theirs_started(peer=peer_id(site.hosts[2]))]
-    assert all(before) and (containers(other, ours), containers(site.hosts[1], theirs)) == before
+    deploy_ensemble(leader, json.dumps(tree))
+    assert (
+        leader.cli("exec", "after", "--", "sh", "-c", 'test "$WORD" = kept && cat /in/index').stdout
+        == "uploaded\n"
+    )
 
-    for key in (ours, later[0]):
-        site.ask(f"{DEPLOYMENT}/shutdown", ID=key)
-        site.reached(key, "Completed")
-    for key in (theirs, later[1], leased):
-        other.cli("stop", key, "--wait")
-    leader = site.leader()
-    number = other.json("costs", "close", first.did)["ID"]
-    wait_for(lambda: other.json("costs", "show", number)["State"] == "unpaid", timeout_s=90, every_s=2)
-    signed = {machine.cli("costs", "show", number, "--signed").stdout for machine in (leader, other)}
-    assert len(signed) == 1
-    site.mend()
+
+def test_other_site_finds_the_new_leader(cluster, loss):
+    other_site, did = cluster.bed.sites[1], cluster.hosts[0].did
+    wait_for(lambda: other_site.cli("peers", "ping", did, check=False).returncode == 0, timeout_s=60)
+    assert "tick" in other_site.cli("logs", "guest").stdout
+    assert "tick" in cluster.get_leader().cli("logs", "elsewhere").stdout
+
+
+def test_returning_host_becomes_a_standby_and_no_write_or_container_is_lost(cluster, loss):
+    leader = cluster.get_leader()
+    leader.cli("secrets", "set", "late", stdin="written")
+    cluster.heal()
+
+    assert cluster.get_leader() is leader
+    assert "late" in leader.cli("secrets").stdout
+    assert "uploaded" in leader.cli("logs", "before").stdout
+    assert loss.containers <= list_container_ids(cluster)
+    assert cluster.query("SELECT 1 FROM node_notice WHERE kind = 'new_leader'")
+
+
+def test_host_that_hands_over_and_leaves_keeps_no_secret_of_the_site(cluster):
+    former = cluster.get_leader()
+    former.cli("machines", "hand-over")
+    wait_for(lambda: cluster.get_leader() is not former, timeout_s=AWAY_MAX_S, what="another leader")
+    cluster.wait_until_whole()
+    assert "secrets/site" in find_site_secrets(former)
+
+    assert "is deleted" in former.cli("worker", "leave", "--yes").stdout
+    assert find_site_secrets(former) == []

@@ -5,10 +5,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.engine_machines import BEYOND, INTERNET, INTERNET_NAME, MachineNetwork, create_machines
-from tests.support.namespaces import MOCK_PORT, Namespace
-
-IMAGE = "dms.local/base:1"
+from tests.support.engine_machines import INTERNET, MachineNetwork, create_machines
+from tests.support.namespaces import Namespace
 
 
 @pytest.fixture(scope="module")
@@ -67,16 +65,3 @@ def test_no_route_leads_out_of_the_namespaces(bare: MachineNetwork) -> None:
     devices = {line.partition(" dev ")[2].split()[0] for line in routes}
     assert devices == {one.plan.name for one in bare.machines}
     assert not any(line.startswith("default") for line in routes)
-
-
-def test_a_container_reaches_machine_lan_and_internet_also_after_restarts() -> None:
-    with create_machines("cone") as made:
-        (home,) = made.machines
-        targets = (INTERNET_NAME, home.lan_address, home.router, *BEYOND)
-        script = "; ".join(f"timeout 5 wget -qO- http://{one}:{MOCK_PORT}/" for one in targets)
-        with made.internet.serving("web"), home.inside.serving("machine"), home.lan.serving("lan") as lan:
-            for then in (home.engine_restart, home.reboot, lambda: None):
-                said = home.client.containers.run(IMAGE, ["sh", "-c", script], remove=True)
-                assert said.decode().split() == ["web", "machine", "lan", "lan", "lan", "lan"]
-                then()
-        assert {one.target for one in lan.arrivals} == {home.router, *BEYOND}

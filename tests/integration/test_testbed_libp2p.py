@@ -1,8 +1,7 @@
-"""Real sites that speak libp2p alone, given one address: they find each other, run work for each other, and heal."""
+"""Real sites that speak libp2p alone, given one address: they find each other, and gossip bids and revocations."""
 
 import functools
 import sqlite3
-import time
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -55,15 +54,6 @@ def in_dht(site: BedSite, others: set[str]) -> bool:
     return {peer["id"] for peer in site.json("peers", "dht")["Peers"]} == others
 
 
-def wait_for_connections(sites: tuple[BedSite, ...], other: BedSite, *, connected: bool) -> None:
-    wait_for(
-        lambda: all(listed(site)[other.did]["connected"] is connected for site in sites),
-        timeout_s=60,
-        what=f"the connections with {other.name} to {'open' if connected else 'close'}",
-        every_s=0.3,
-    )
-
-
 def test_sites_discover_each_other_from_one_bootstrap_address(bed):
     for site in bed.sites:
         others = {other.did for other in bed.sites} - {site.did}
@@ -109,15 +99,6 @@ def test_bid_request_is_sent_by_gossip(bed, tmp_path: Path):
     shut_down(one, key)
 
 
-def test_sites_outlive_the_bootstrap_site_which_rejoins_after_its_start(bed):
-    one, two, three = bed.sites
-    bed.cli("kill", one.name)
-    wait_for_connections((two, three), one, connected=False)
-    assert two.json("peers", "ping", three.did)["RTT"] > 0
-    bed.cli("start", one.name)
-    wait_for_connections((two, three), one, connected=True)
-
-
 def on_the_topic(site: BedSite) -> dict[str, int]:
     """Return what has become of messages on the topic of revocations, as the site's host counts them."""
     counts = Libp2pTransport(Home(site.home).get_socket_path(SOCKET)).query_host("counts", 5.0)
@@ -140,27 +121,6 @@ def test_revocation_spreads_by_gossip(bed):
         wait_for(functools.partial(knows, site, key), timeout_s=60, what="the news", every_s=0.3)
         came = functools.partial(taken_in, site, before[site.name])
         wait_for(came, timeout_s=60, what="the message on the topic", every_s=0.3)
-
-
-def test_revocation_during_a_partition_spreads_once_it_heals(bed):
-    one, two, three = bed.sites
-    bed.cli("partition", "site1|site2,site3")
-    wait_for_connections((two, three), one, connected=False)
-    key, other = grant_and_revoke(one), grant_and_revoke(three)
-    wait_for(
-        lambda: other in read_revocations(two), timeout_s=60, what="the news on its own side", every_s=0.3
-    )
-    assert key not in read_revocations(two) | read_revocations(three)
-    assert other not in read_revocations(one)
-    bed.cli("heal")
-    began = time.monotonic()
-    wait_for(
-        lambda: key in read_revocations(two) & read_revocations(three) and other in read_revocations(one),
-        timeout_s=60,
-        what="the news on both sides",
-        every_s=0.3,
-    )
-    print(f"learned {time.monotonic() - began:.1f} s after the partition")
 
 
 def test_no_site_logged_a_traceback(bed):

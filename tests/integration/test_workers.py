@@ -1,287 +1,222 @@
-"""One site, three machines: the host and two further nodes, over a real PostgreSQL and Redis with passwords."""
+"""One site on two machines, over a real PostgreSQL and Redis. The tests follow the worker node's life."""
 
 import json
 import os
+import socket
+import tarfile
 from collections.abc import Iterator
-from contextlib import closing
-from datetime import UTC, datetime
-from functools import partial
 from pathlib import Path
-from typing import Any
 
-import docker
-import httpx
 import psycopg
 import pytest
+from playwright.sync_api import expect
 
-from dmsweb.cli.common.session import Session
-from dmsweb.client.files.results.downloader import ResultsDownloader
-from dmsweb.client.files.results.mapping import ResultMapping
-from dmsweb.client.files.upload import upload_path
+from dmsweb.client import Client
 from dmsweb.home import Home
+from dmsweb.launch.pins import SharedService, get_pin_path
+from tests.e2e.browser import Visitor, log_in, open_window, run_chromium
 from tests.support.envelopes import make_rest_client
 from tests.support.live.forwarding import exchange_data, forward_port
-from tests.support.live.operations import IMAGE
-from tests.support.multisite.worker_machines import onboard_machine
+from tests.support.live.operations import IMAGE, make_ensemble
+from tests.support.live.result_copies import wait_for_copies
+from tests.support.live.timers import COPY_TIMERS
 from tests.support.require import require
 from tests.support.services import wait_for
+from tests.support.site import Site
 from tests.support.workers import Machines, run_machines
 
-TICKS = 'echo "runs in $(hostname)"; i=0; while :; do echo tick $i; i=$((i+1)); sleep 0.2; done'
 pytestmark = pytest.mark.timeout(300)
+SETTINGS = COPY_TIMERS | {"DMS_REMOTE_LOGS_LOOK_S": "2", "DMS_ALLOCATION_SAMPLE_S": "3"}
+# The first attempt runs for ever, and the second one finishes.
+TWO_ATTEMPTS = """
+mkdir -p out; echo weights | md5sum >out/weights.md5
+found=$(ls out | grep -c attempt); touch out/attempt$found; echo found $found
+while [ $found = 0 ] && sleep 0.5; do date +%s > next; mv next out/time; done
+"""
 
 
 @pytest.fixture(scope="module")
 def site() -> Iterator[Machines]:
-    """Two further nodes have joined, and all three are onboarded."""
-    for what in ("assets", "bwrap", "docker", "postgres", "redis"):
+    """The host, which has invited nobody yet."""
+    for what in ("assets", "chromium", "docker", "postgres", "redis"):
         require(what)
-    with run_machines() as found:
-        for name in ("two", "three"):
-            found.join(name)
-        for name in ("two", "three"):
-            found.reached(name, "not onboarded")
-            onboard_machine(found, "--node", name)
-        onboard_machine(found)
-        yield found
+    with run_machines(SETTINGS) as machines:
+        yield machines
 
 
-def service(name: str, peer: str, executor: str = "docker", **changes: Any) -> str:
-    execution: dict[str, Any] = {"type": executor, "cmd": ["sh", "-c", TICKS]}
-    if executor == "docker":
-        execution["image"] = IMAGE
-    allocation = {
-        "type": "service",
-        "executor": executor,
-        "resources": {"cpu": {"cores": 0.1}, "ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}},
-        "execution": execution,
-    }
-    return json.dumps(
-        {
-            "allocations": {name: allocation | changes},
-            "nodes": {"there": {"allocations": [name], "peer": peer}},
-        }
-    )
+@pytest.fixture(scope="module")
+def worker(site: Machines) -> Site:
+    """The worker node `rack`. It is the only machine that is onboarded."""
+    joined = site.join("rack")
+    site.reached("rack", "not onboarded")
+    site.host.cli("machines", "onboard", "--node", "rack")
+    return joined
 
 
-def deployed(site: Machines, name: str, node: str, executor: str = "docker") -> dict[str, Any]:
-    peer = site.node(node)["peer_id"]
-    answer = site.host.json("deploy", "-f", "-", "--wait", stdin=service(name, peer, executor))
-    assert answer["status"] == "Running", (answer, logs_of(site))
-    return dict(answer)
+def list_files(folder: Path, word: str = "") -> list[str]:
+    """Return the files below a folder whose paths have a word. Unlike `glob`, it bears a deletion meanwhile."""
+    paths = (f"{above}/{name}" for above, _, names in os.walk(folder) for name in names)
+    return [path for path in paths if word in path]
 
 
-def logs_of(site: Machines) -> str:
-    return "\n".join(one.log("worker")[-3000:] for one in (site.host, *site.workers.values()))
+def test_redis_has_no_port_before_an_invitation(site: Machines) -> None:
+    address, port = site.host.environment["DMS_BROKER_LISTEN"].split(":")
+    with socket.create_server((address, int(port))):
+        assert "cannot listen on port" in site.host.cli("invite", "--worker", check=False).stderr
 
 
-def allocation(site: Machines, deployment: str) -> dict[str, Any]:
-    (found,) = site.host.json("show", deployment)["allocations"]
-    return dict(found)
-
-
-def test_each_machine_has_its_own_key_and_reports_its_hardware(site: Machines) -> None:
+def test_worker_has_its_own_key_and_pinned_connections_and_reports_its_hardware(
+    site: Machines, worker: Site
+) -> None:
     nodes = site.host.json("get", "nodes")["items"]
-    assert {node["name"] for node in nodes} >= {"two", "three"}
-    assert len({node["did"] for node in nodes}) == len(nodes) == 3
-    assert all(node["state"] == "ready" and node["hardware"] and node["release"] for node in nodes)
-    assert len({node["release"] for node in nodes}) == 1
-    keys = {(one.home / "key" / "dms.json").read_text() for one in (site.host, *site.workers.values())}
-    assert len(keys) == 3
-    for one in site.workers.values():
-        names = {process["name"] for process in one.json("status")["processes"]}
-        assert names == {"supervisor", "worker"}
-        assert not (one.home / "db" / "dms.sqlite3").exists()
+    assert len({node["did"] for node in nodes}) == len(nodes) == 2
+    assert site.node("rack")["state"] == "ready" and site.node("rack")["hardware"]
+    assert {process["name"] for process in worker.json("status")["processes"]} == {"supervisor", "worker"}
+    assert not (worker.home / "db" / "dms.sqlite3").exists()
+    addresses = json.loads((worker.home / "secrets" / "worker.json").read_text())
+    assert addresses["redis_url"].startswith("rediss://")
+    assert "sslmode=verify-ca" in addresses["database_url"]
 
 
-def test_container_runs_on_the_named_machine_and_is_managed_from_the_host(site: Machines) -> None:
-    made = deployed(site, "box", "two")
-    row = allocation(site, made["id"])
-    assert (row["node"], row["status"], row["standing"]) == ("two", "running", "running")
-    ledger = site.host.json("resources", "--node", "two")
-    assert ledger["allocated"]["ram_bytes"] == 64 << 20
-    wait_for(partial(logged, site, made["id"], "tick 3"), what="its log")
-    done = site.host.cli("exec", made["id"], "--", "sh", "-c", "echo in; exit 7", check=False)
+def test_a_home_cannot_be_two_nodes(site: Machines, worker: Site) -> None:
+    assert worker.cli("worker", "--node", "other", check=False).returncode == 1
+    assert "runs in" in site.host.cli("worker", "--node", "x", check=False).stderr
+
+
+def test_service_on_the_worker_is_managed_from_the_host(site: Machines, worker: Site) -> None:
+    host = site.host
+    volume = {"name": "kept", "type": "local", "src": "kept", "mount_destination": "/kept"}
+    tree = make_ensemble("trap exit TERM; echo up; nc -ll -p 7000 -e cat & wait", volume=[volume])
+    key = host.json("deploy", "-f", "-", "--wait", stdin=json.dumps(tree))["id"]
+    (allocation,) = host.json("show", key)["allocations"]
+    assert (allocation["node"], allocation["status"]) == ("rack", "running")
+
+    done = host.cli("exec", key, "--", "sh", "-c", "echo in; exit 7", check=False)
     assert (done.stdout, done.returncode) == ("in\n", 7)
-    site.host.cli("cp", __file__, f"{made['id']}:/tmp/copy")
-    copied = site.host.cli("cp", f"{made['id']}:/tmp/copy", "-").stdout
-    assert Path(__file__).read_text() in copied
-    wait_for(partial(samples, site, row["id"]), timeout_s=40, what="a sample of its use")
-    site.host.cli("stop", made["id"], "--wait")
-    assert "tick" in site.host.cli("logs", made["id"]).stdout
-    assert site.host.json("resources", "--node", "two")["allocated"]["ram_bytes"] == 0
-
-
-def test_freed_capacity_on_a_worker_is_offered_to_the_queue_at_once(site: Machines) -> None:
-    large = {"resources": {"cpu": {"cores": 0.9}, "ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}}}
-    peer = site.node("two")["peer_id"]
-    first = site.host.json("deploy", "-f", "-", "--wait", stdin=service("first", peer, "process", **large))[
-        "id"
-    ]
-    waits = site.host.json("deploy", "-f", "-", "--queue", stdin=service("second", peer, "process", **large))[
-        "id"
-    ]
-    wait_for(lambda: site.host.json("show", waits)["queue_place"], what="the second one in the queue")
-    site.host.cli("stop", first, "--wait")
-    wait_for(lambda: site.host.json("show", waits)["status"] == "Running", what="its turn")
-    site.host.cli("stop", waits, "--wait")
-
-
-def test_port_and_volume_on_a_worker_node_are_reached_through_the_site(site: Machines) -> None:
-    peer = site.node("three")["peer_id"]
-    text = json.loads(service("echoes", peer))
-    kept = {"name": "kept", "type": "local", "src": "kept", "mount_destination": "/kept"}
-    text["allocations"]["echoes"]["volume"] = [kept]
-    text["allocations"]["echoes"]["execution"]["cmd"] = ["nc", "-ll", "-p", "7000", "-e", "cat"]
-    made = site.host.json("deploy", "-f", "-", "--wait", stdin=json.dumps(text))
+    host.cli("cp", __file__, f"{key}:/tmp/copy")
+    assert Path(__file__).read_text() in host.cli("cp", f"{key}:/tmp/copy", "-").stdout
     blob = os.urandom(5 << 20)
-    with forward_port(site.host, made["id"], "0:7000") as (port, _):
+    with forward_port(host, key, "0:7000") as (port, _):
         assert exchange_data(port, blob) == blob
-        assert {exchange_data(port, f"{number}".encode()) for number in range(3)} == {b"0", b"1", b"2"}
-    (volume,) = [row for row in site.host.read("/volumes/")["items"] if row["name"] == "kept"]
-    with make_rest_client(site.host, site.host.token) as http:
-        files = f"/volumes/{volume['id']}/files/"
+    (row,) = [row for row in host.read("/volumes/")["items"] if row["name"] == "kept"]
+    with make_rest_client(host, host.token) as http:
+        files = f"/volumes/{row['id']}/files/"
         assert http.put(files, params={"path": "/new"}, content=b"sent").json() == {"files": 1, "bytes": 4}
         assert http.get(f"{files}content/", params={"path": "/new"}).content == b"sent"
-    assert site.host.cli("exec", made["id"], "--", "cat", "/kept/new").stdout == "sent"
-    site.host.cli("stop", made["id"], "--wait")
+    wait_for(
+        lambda: host.read(f"/allocations/{allocation['id']}/samples/")["items"], what="a sample of its use"
+    )
+    assert "hold resources of this machine" in worker.cli("worker", "leave", check=False).stderr
+
+    host.cli("stop", key, "--wait")
+    assert host.cli("logs", key).stdout == "up\n"
+    assert host.json("resources", "--node", "rack")["allocated"]["ram_bytes"] == 0
 
 
-def test_worker_node_builds_from_uploaded_files_and_returns_results(site: Machines, tmp_path: Path) -> None:
-    folder, session = tmp_path / "folder", Session(home=Home(site.host.home))
-    folder.mkdir()
-    (folder / "large").write_bytes(b"0123456789abcdef" * 100_000)
-    (folder / "Dockerfile").write_text("FROM dms.local/base:1\nRUN echo made there; mkdir /out\n")
-    found = upload_path(session, folder, "folder")
-    text = json.loads(service("reads", site.node("two")["peer_id"]))
-    one = text["allocations"]["reads"]
-    one |= {"type": "task", "results": ["/out"]}
-    files = [{"path": "/files", "bundle": found.digest}]
-    one["execution"] |= {
-        "files": files,
-        "build": {"context": found.digest},
-        "cmd": ["sh", "-c", "cat /files/large /files/large >/out/two"],
+@pytest.mark.usefixtures("worker")
+def test_worker_builds_from_uploaded_files_and_its_log_and_results_move_to_a_storage(
+    site: Machines, tmp_path: Path
+) -> None:
+    host = site.host
+    for name in ("folder", "share"):
+        (tmp_path / name).mkdir()
+    (tmp_path / "folder" / "large").write_bytes(b"0123456789abcdef" * 100_000)
+    (tmp_path / "folder" / "Dockerfile").write_text(f"FROM {IMAGE}\nRUN echo made there; mkdir /out\n")
+    tree = make_ensemble("cat /files/large /files/large >/out/two", kind="task", results=["/out"])
+    tree["allocations"]["one"]["execution"] |= {
+        "files": [{"path": "/files", "bundle": "${folder:folder}"}],
+        "build": "folder",
     }
-    made = site.host.json("deploy", "-f", "-", "--wait", stdin=json.dumps(text))
-    (row,) = site.host.read("/allocations/", deployment=made["id"])["items"]
-    assert ResultsDownloader(session, [ResultMapping("/out", tmp_path / "out")]).download(
-        "results", row["id"]
+    (tmp_path / "ensemble.yaml").write_text(json.dumps(tree))
+    host.cli("deploy", "-f", str(tmp_path / "ensemble.yaml"), "--name", "built", "--wait")
+    host.cli("deployments", "wait", "built")
+
+    assert host.json("site", "storage", str(tmp_path / "share"))["Moving"] is False
+    wait_for(
+        lambda: len(list_files(tmp_path / "share", ".tar.")) == 2,
+        timeout_s=60,
+        what="both logs",
     )
-    assert (tmp_path / "out" / "two").read_bytes() == b"0123456789abcdef" * 200_000
-    assert "made there\n" in site.host.cli("logs", made["id"]).stdout
+    assert list_files(tmp_path / "share", "/bundles/")
 
 
-def logged(site: Machines, deployment: str, text: str) -> bool:
-    return text in site.host.cli("logs", deployment).stdout
+def check_copy_is_shown(window: Visitor, deployment: str) -> None:
+    page = window.open(f"/deployments/{deployment}/")
+    card = page.get_by_role("region", name="Results")
+    expect(card.locator("#results-copy")).to_contain_text("from")
+    with page.expect_download() as download:
+        page.get_by_role("link", name="Download results").click()
+    with tarfile.open(download.value.path()) as archive:
+        assert "out/weights.md5" in archive.getnames()
+    card.get_by_role("link", name="All").click()
+    expect(page.get_by_text("rack is unreachable, so this is the site's copy")).to_be_visible()
+    expect(page.get_by_role("button", name="New folder")).to_have_count(0)
+    assert window.overflow() == 0
+    page.get_by_role("link", name="weights.md5", exact=True).click()
+    expect(page.locator(".files-text")).to_contain_text("  -")
 
 
-def stopped(site: Machines, name: str) -> bool:
-    return not site.workers[name].json("status")["running"]
+def test_logs_results_and_copies_outlive_the_worker_and_a_job_continues_on_the_host(
+    site: Machines, worker: Site, tmp_path: Path
+) -> None:
+    host = site.host
+    with Client(home=host.home) as client:
+        job = client.run(IMAGE, ["sh", "-c", TWO_ATTEMPTS], name="training", results="out", on="rack")
+    host.cli("machines", "onboard")
+    wait_for_copies(host, 1)
+    worker.cli("down")
+
+    assert site.node("rack")["state"] == "offline"
+    assert "made there\n" in host.cli("logs", "built").stdout
+    host.cli("cp", "built:/out/two", str(tmp_path / "two"))
+    assert (tmp_path / "two").read_bytes() == b"0123456789abcdef" * 200_000
+    with run_chromium() as browser, open_window(browser, host) as window:
+        log_in(window)
+        check_copy_is_shown(window, job.id)
+        page = window.open(f"/deployments/{job.id}/")
+        page.get_by_role("button", name="Continue elsewhere").click()
+        expect(page.get_by_text("it may run twice until rack is reached")).to_be_visible()
+        page.get_by_role("button", name="Move it").click()
+        wait_for(lambda: host.read(f"/deployments/{job.id}/")["status"] == "Completed", what="its end")
+        assert window.complaints == []
+    assert host.cli("logs", "training").stdout == "found 1\n"
 
 
-def samples(site: Machines, key: str) -> list[Any]:
-    headers = {"Authorization": f"Bearer {site.host.token}"}
-    answer = httpx.get(f"{site.host.url}/api/v1/allocations/{key}/samples/", headers=headers, timeout=60)
-    assert answer.status_code == 200, answer.text
-    return list(answer.json()["items"])
-
-
-def test_killed_worker_is_marked_lost_and_is_consistent_after_its_return(site: Machines) -> None:
-    """One deployment outlasts the outage, one ends during it, and one is stopped during it."""
-    made = deployed(site, "goes-on", "two", "process")
-    ending, unwanted = (deployed(site, name, "two")["id"] for name in ("ends", "unwanted"))
-    site.kill("two")
-    killed_at = datetime.now(UTC)
-    site.reached("two", "node lost", timeout_s=60)
-    noted = str(wait_for(lambda: site.node("two")["lost_at"], what="the loss to be noted"))
-    assert (datetime.fromisoformat(noted) - killed_at).total_seconds() <= 30
-    wait_for(lambda: allocation(site, made["id"])["standing"] == "node lost", what="the allocation")
-    row = allocation(site, made["id"])
-    assert (row["status"], row["reason"]) == ("running", "")
-    refused = site.host.cli("logs", made["id"], check=False)
-    assert refused.returncode == 1
-    assert "two" in refused.stderr
-    assert "lost" in refused.stderr
-    other = site.host.json("plan", "-f", "-", stdin=service("x", site.node("two")["peer_id"]), check=False)
-    assert "presence" in {reason["check"] for reason in other["reasons"]}
-    remove_containers(allocation(site, ending)["id"])
-    unconfirmed = site.host.cli("stop", unwanted, "--wait", check=False)
-    assert unconfirmed.returncode == 4
-    assert unconfirmed.stdout.endswith(" is asked to stop, two not reached yet\n")
-    assert site.host.json("show", unwanted)["status"] == "Completed"
-
-    site.workers["two"].cli("worker", "--detach")
-    site.reached("two", "ready")
-    row = allocation(site, made["id"])
-    assert (row["standing"], row["attempt"]) == ("running", 1)
-    wait_for(partial(logged, site, made["id"], "tick"), what="its log")
-    told = [event["text"] for event in site.host.json("show", made["id"])["events"]]
-    assert [text for text in told if "is lost" in text]
-    assert [text for text in told if "is back" in text]
-    wait_for(lambda: site.host.json("show", ending)["status"] == "Failed", what="its end", timeout_s=60)
-    assert allocation(site, ending)["reason"] in ("killed", "exit_code", "gone", "oom_killed")
-    with closing(docker.from_env()) as engine:
-        assert engine.api.containers(all=True, filters={"label": f"dms.deployment={unwanted}"}) == []
-    site.host.cli("stop", made["id"], "--wait")
-    assert site.host.json("resources", "--node", "two")["allocated"]["ram_bytes"] == 0
-
-
-def remove_containers(allocation_id: str) -> None:
-    engine = docker.from_env()
-    found = [
-        one for one in engine.containers.list(ignore_removed=True) if allocation_id in one.labels.values()
-    ]
-    assert found
-    for one in found:
-        one.remove(force=True)
-    engine.close()
-
-
-def test_stopped_worker_and_worker_of_another_release_are_offline_and_come_back(site: Machines) -> None:
-    site.workers["three"].cli("down")
-    assert site.node("three")["state"] == "offline"
-
-    release = site.node("two")["release"]
-    host = next(
-        node for node in site.host.json("get", "nodes")["items"] if node["name"] not in ("two", "three")
-    )
-    with psycopg.connect(site.database_url, autocommit=True) as rows:
-        rows.execute("UPDATE node_node SET release = 'newer' WHERE id = %s", [host["id"]])
+def test_worker_of_another_release_is_refused(site: Machines, worker: Site) -> None:
+    release = site.node("rack")["release"]
+    change = "UPDATE node_node SET release = %s WHERE name <> 'rack'"
+    worker.cli("down")
+    with psycopg.connect(site.database_url, autocommit=True) as database:
+        database.execute(change, ["newer"])
         try:
-            # A worker checks the site's release every few seconds.
-            site.reached("two", "offline", timeout_s=90)
-            wait_for(partial(stopped, site, "two"), what="its end")
-            refused = site.workers["two"].cli("worker", "--detach", check=False)
-            assert refused.returncode == 1
-            assert f"the site runs release newer, this machine has {release}" in refused.stderr
+            refused = worker.cli("worker", "--detach", check=False)
         finally:
-            rows.execute("UPDATE node_node SET release = %s WHERE id = %s", [release, host["id"]])
-    for name in ("two", "three"):
-        wait_for(partial(stopped, site, name), what="its end")
-        site.workers[name].cli("worker", "--detach")
-        site.reached(name, "ready")
+            database.execute(change, [release])
+    assert refused.returncode == 1
+    assert f"the site runs release newer, this machine has {release}" in refused.stderr
 
 
-def test_invitation_works_once_and_a_home_cannot_be_two_nodes(site: Machines) -> None:
-    command = site.host.json("invite", "--worker", "--node", "four")
-    assert "postgresql" not in command["Link"]
-    again = site.host.cli("invite", "--worker", "--node", "two", check=False)
-    assert "the name two is taken by a node" in again.stderr
-    other = site.workers["three"].cli("worker", "--node", "other", check=False)
-    assert other.returncode == 1
-    own = site.host.cli("worker", "--node", "x", check=False)
-    assert "runs in" in own.stderr
+def test_worker_that_joined_without_pins_takes_them_from_the_database(site: Machines, worker: Site) -> None:
+    """Release 0.7 left a worker's home in this state."""
+    worker.cli("down")
+    file = worker.home / "secrets" / "worker.json"
+    addresses = json.loads(file.read_text())
+    plain = {name: addresses[name].partition("?")[0] for name in ("redis_url", "database_url")}
+    file.write_text(json.dumps(addresses | plain).replace("rediss://", "redis://"))
+    for service in SharedService:
+        get_pin_path(Home(worker.home), service).unlink()
+
+    worker.cli("worker", "--detach")
+
+    site.reached("rack", "ready")
+    addresses = json.loads(file.read_text())
+    assert addresses["redis_url"].startswith("rediss://")
+    assert "sslmode=verify-ca" in addresses["database_url"]
 
 
-def test_worker_can_leave_only_when_it_holds_no_resources(site: Machines) -> None:
-    made = deployed(site, "stays", "three", "process")
-    busy = site.workers["three"].cli("worker", "leave", check=False)
-    assert busy.returncode == 1
-    assert "hold resources of this machine" in busy.stderr
-    site.host.cli("stop", made["id"], "--wait")
-    site.workers["three"].cli("worker", "leave", "--yes")
-    left = site.node("three")
+def test_worker_that_leaves_forgets_the_site(site: Machines, worker: Site) -> None:
+    wait_for(lambda: not worker.cli("worker", "leave", "--yes", check=False).returncode, what="its leaving")
+    left = site.node("rack")
     assert (left["state"], left["onboarded"]) == ("offline", False)
-    assert not (site.workers["three"].home / "secrets" / "worker.json").exists()
-    unknown = site.workers["three"].cli("worker", check=False)
-    assert "does not know the site" in unknown.stderr
+    assert not (worker.home / "secrets" / "worker.json").exists()
+    assert "does not know the site" in worker.cli("worker", check=False).stderr

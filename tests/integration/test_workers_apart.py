@@ -1,25 +1,19 @@
-"""One site with two further machines in namespaces of their own, and another site that uses them; one of them is lost.
+"""A site whose worker node has a network and a Docker Engine of its own, and another site that uses this node.
 
-Everything is real: each machine has a network, a Docker Engine and a home of its own, and joined by its invitation.
+The tests follow each other: the node gets work, is cut off, returns, and is given up.
 """
 
 import json
-import os
 import re
-import time
 from collections.abc import Iterator
+from dataclasses import dataclass
 from datetime import datetime
-from functools import partial
-from pathlib import Path
-from typing import Any
 
-import httpx
 import pytest
-from playwright.sync_api import Page, expect
+from playwright.sync_api import expect
 
-from tests.e2e.browser import Visitor, log_in, open_window, run_chromium, wait_for_deployment_page
+from tests.e2e.browser import Visitor, log_in, open_window, run_chromium
 from tests.support.multisite.worker_machines import (
-    connect_to_engine,
     deploy_ensemble,
     find_running_machines,
     get_node,
@@ -35,18 +29,32 @@ from tests.support.trees import find_files_containing
 pytestmark = pytest.mark.timeout(600)
 # Shorter than usual, and in the same relation: a loss, a lease and the end of what ran under it.
 QUICK = {"DMS_JOB_LEASE_S": "12", "DMS_PART_LOST_S": "27"}
+WAIT_S = 120
+SECRET = "s3cr3t-for-a-further-machine"
+DIARY = """name: diary
+services:
+  app:
+    image: dms.local/base:1
+    command: [sh, -c, "trap exit TERM; sleep 900 & wait"]
+    volumes: ["notes:/notes"]
+    deploy: {resources: {reservations: {cpus: "0.1", memory: 64M}}}
+    x-dms: {failure_recovery: restore}
+volumes: {notes: {name: notes}}
+"""
 
 
 @pytest.fixture(scope="module")
 def bed() -> Iterator[Bed]:
-    """Two sites, the first with two workers that nobody has onboarded."""
-    for what in ("assets", "chromium", "docker", "postgres"):
+    """Two sites that offer nothing. The first has a worker node that nobody has onboarded."""
+    for what in ("assets", "chromium", "docker", "postgres", "restic"):
         require(what)
     with pytest.MonkeyPatch.context() as patch:
         for name, value in QUICK.items():
             patch.setenv(name, value)
-        with create_testbed("--nodes", "2", "--workers", "2", "--no-onboard") as found:
-            yield found
+        with create_testbed("--nodes", "2", "--workers", "1", "--no-onboard") as testbed:
+            for site in testbed.sites:
+                site.ask("/dms/node/onboarding/offboard")
+            yield testbed
 
 
 @pytest.fixture(scope="module")
@@ -57,248 +65,146 @@ def window(bed: Bed) -> Iterator[Visitor]:
         yield opened
 
 
-@pytest.fixture(autouse=True)
-def mended(bed: Bed) -> Iterator[None]:
-    """Every machine is back after each test, and nothing runs."""
-    yield
-    bed.mend()
-    for site in bed.sites:
-        for row in site.json("get", "deployments")["items"]:
-            if row["status"] not in {"Completed", "Failed"} and not row.get("site"):
-                site.cli("stop", row["id"], check=False)
-    for site in bed.sites:
-        wait_for(partial(idle, site), what=f"nothing to run on {site.name}", timeout_s=90)
+@dataclass
+class Work:
+    """The deployments on the worker node: a pinned one of each site, and a movable one."""
+
+    own: str
+    guest: str
+    movable: str
 
 
-def idle(site: BedSite) -> bool:
-    return {row["status"] for row in site.json("get", "deployments")["items"]} <= {"Completed", "Failed"}
-
-
-def peer_ids(bed: Bed) -> dict[str, str]:
-    return {item["name"]: item["peer_id"] for item in bed.sites[0].json("get", "nodes")["items"]}
-
-
-def allocation(site: BedSite, deployment: str) -> dict[str, Any]:
-    (found,) = site.json("show", deployment)["allocations"]
-    return dict(found)
-
-
-def seen(window: Visitor, name: str) -> None:
-    """Keep pictures where somebody wants to look at them (DMS_PICTURES): both widths, light and dark."""
-    if folder := os.environ.get("DMS_PICTURES"):
-        for theme in ("light", "dark"):
-            window.page.emulate_media(color_scheme=theme)
-            for width in (1440, 390):
-                window.page.set_viewport_size({"width": width, "height": 900})
-                window.page.reload()
-                window.page.wait_for_timeout(1000)
-                window.page.screenshot(path=str(Path(folder) / f"{name}-{width}-{theme}.png"), full_page=True)
-    window.page.emulate_media(color_scheme="light")
-    window.page.set_viewport_size({"width": 1440, "height": 900})
-
-
-def fits(window: Visitor) -> None:
-    """Neither wide nor narrow a window scrolls sideways, and nothing keeps anybody from reading it."""
-    for width in (390, 1440):
-        window.page.set_viewport_size({"width": width, "height": 900})
-        window.page.reload()
-        wait_for(lambda: window.overflow() <= 0, what=f"{window.page.url} to fit {width} px", timeout_s=10)
-    assert window.violations() == []
-
-
-def onboard(window: Visitor, name: str) -> None:
+@pytest.fixture(scope="module")
+def work(bed: Bed, window: Visitor, tmp_path_factory: pytest.TempPathFactory) -> Work:
+    """Offer the node in the browser, and give it work. `diary` has one note in its backup, and a later one."""
+    (site, other_site), (worker,) = bed.sites, bed.workers
     page = window.open("/nodes/")
-    page.get_by_role("main").get_by_role("link", name=name, exact=True).click()
+    page.get_by_role("main").get_by_role("link", name=worker.name, exact=True).click()
     page.get_by_role("link", name="Offer this machine", exact=True).click()
-    page.get_by_label("CPU").fill("1")
-    page.get_by_label("Memory").fill("3")
-    page.get_by_label("Disk").fill("1")
+    for label, amount in (("CPU", "1"), ("Memory", "3"), ("Disk", "3")):
+        page.get_by_label(label).fill(amount)
     page.get_by_role("button", name="Offer this machine", exact=True).click()
     expect(page.locator("#node-head")).to_contain_text("Ready")
 
-
-def deploy(window: Visitor, text: str) -> str:
-    page = window.open("/deployments/new/?mode=text")
-    page.locator("#source").fill(text)
-    page.get_by_role("button", name="Deploy", exact=True).click()
-    expect(page.locator("#deployment-head .page-title")).to_contain_text("Running", timeout=60_000)
-    return wait_for_deployment_page(page)
-
-
-def row_of(page: Page, name: str) -> Any:
-    return page.locator("#nodes tr", has=page.get_by_role("link", name=name, exact=True))
-
-
-def ledger(bed: Bed, name: str) -> int:
-    return int(bed.sites[0].json("resources", "--node", name)["allocated"]["ram_bytes"]) >> 20
-
-
-def test_two_machines_are_used_from_the_dashboard_and_from_another_site_and_one_is_lost(
-    bed: Bed, window: Visitor
-) -> None:
-    one, two = bed.sites
-    lost, stays = bed.workers
-    for worker in bed.workers:
-        page = window.open("/nodes/")
-        expect(row_of(page, worker.name)).to_contain_text("Not offered")
-        onboard(window, worker.name)
-    peers = peer_ids(bed)
-
-    # A container each through the dashboard, and one more on each for another site, over HTTPS' adapter.
-    own = {
-        name.name: deploy(window, make_ensemble(f"on-{name.name}", peer=peers[name.name]))
-        for name in bed.workers
+    tree = json.loads(make_ensemble("pinned", peer=get_node(bed, worker.name)["peer_id"]))
+    tree["allocations"]["box"]["execution"] |= {
+        "cmd": ["sh", "-c", 'trap exit TERM; echo "is $T"; sleep 900 & wait'],
+        "environment": ["T=${secret:TOKEN}"],
     }
-    theirs = {
-        name.name: deploy_ensemble(two, make_ensemble(f"for-site2-{name.name}", peer=peers[name.name]))
-        for name in bed.workers
-    }
-    for worker in bed.workers:
-        for key in (own[worker.name], theirs[worker.name]):
-            assert find_running_machines(bed, key) == [worker.name]
-        assert ledger(bed, worker.name) == 128
-        row = allocation(two, theirs[worker.name])
-        assert row["status"] == "running"
-        wait_for(partial(logged, two, theirs[worker.name]), what="its log over both hops")
-    ran = {one.id for one in list_containers(lost)}
+    for owner in bed.sites:
+        owner.cli("secrets", "set", "TOKEN", stdin=SECRET)
+    own = deploy_ensemble(site, json.dumps(tree))
+    guest = deploy_ensemble(other_site, json.dumps(tree | {"metadata": {"name": "guest"}}))
+    movable = deploy_ensemble(site, make_ensemble("movable", failure_recovery="redeploy"))
 
-    page = window.open("/nodes/")
-    page.evaluate("window.stayed = true")
-    bed.cli("kill", lost.name)
-    killed_at = time.monotonic()  # nothing of it lives any more
-    expect(row_of(page, lost.name)).to_contain_text("Not answering", timeout=30_000)
-    assert time.monotonic() - killed_at <= 30
-    assert page.evaluate("window.stayed") is True
-    expect(row_of(page, stays.name)).to_contain_text("Ready")
-    fits(window)
-    seen(window, "nodes-lost")
-    page.get_by_role("link", name=lost.name, exact=True).click()
-    expect(page.locator("#node-head")).to_contain_text("Not answering")
-    page.get_by_role("link", name="Events", exact=True).click()
-    expect(page.locator("#events")).to_contain_text("lost: its worker was last seen")
-    fits(window)
-    seen(window, "node-lost")
-    page = window.open(f"/deployments/{own[lost.name]}/")
-    expect(page.locator("#allocations")).to_contain_text("Not answering")
-    fits(window)
-    seen(window, "deployment-lost")
-    window.open(f"/deployments/{own[lost.name]}/details/")
-    expect(page.locator("#timeline")).to_contain_text("unknown whether this still runs")
-    # Who pins it now hears why not, on this site and on the other.
-    for site in bed.sites:
-        refused = site.json("plan", "-f", "-", stdin=make_ensemble("x", peer=peers[lost.name]), check=False)
-        assert "presence" in {reason["check"] for reason in refused["reasons"]}, refused
-    # The other site is told as well, while its share goes on.
-    wait_for(
-        lambda: "is lost" in told(two, theirs[lost.name]), what="the other site to be told", timeout_s=20
-    )
-    assert allocation(two, theirs[stays.name])["standing"] == "running"
-
-    bed.cli("start", lost.name)
-    page = window.open("/nodes/")
-    expect(row_of(page, lost.name)).to_contain_text("Ready", timeout=30_000)
-    assert {one.id for one in list_containers(lost)} == ran
-    for name in (own[lost.name], theirs[lost.name]):
-        assert find_running_machines(bed, name) == [lost.name]
-    row = allocation(one, own[lost.name])
-    assert (row["standing"], row["attempt"]) == ("running", 1)
-    assert ledger(bed, lost.name) == 128
-    wait_for(lambda: "is back" in told(two, theirs[lost.name]), what="its return to be told", timeout_s=20)
-    assert allocation(two, theirs[lost.name])["attempt"] == 1
-    page = window.open(f"/deployments/{own[lost.name]}/")
-    expect(page.locator("#allocations")).to_contain_text("Running")
-    expect(page.locator("#log-text")).to_contain_text("tick")
-    fits(window)
-    seen(window, "deployment-back")
-    for site, keys in ((one, own), (two, theirs)):
-        for key in keys.values():
-            site.cli("stop", key, "--wait")
-    assert [list_containers(worker, running=False) for worker in bed.workers] == [[], []]
-    assert [ledger(bed, worker.name) for worker in bed.workers] == [0, 0]
-    # The address is not one of https: the browser says which headers count for nothing there.
-    assert [line for line in window.complaints if "trustworthy-origin" not in line] == []
+    folder = tmp_path_factory.mktemp("diary")
+    (folder / "compose.yaml").write_text(DIARY)
+    site.ask("/dms/backup/set", Address=str(folder / "repository"), Schedule="")
+    site.cli("apply", "-f", str(folder / "compose.yaml"), "--wait")
+    site.cli("exec", "diary", "--", "sh", "-c", "echo saved >/notes/note")
+    site.cli("volumes", "backup", "notes", "--wait")
+    site.cli("exec", "diary", "--", "sh", "-c", "echo too late >>/notes/note")
+    site.cli("onboard", "--cpu", "1", "--ram", "3GiB", "--disk", "3GiB", "--no-gpu")
+    return Work(own, guest, movable)
 
 
-def logged(site: BedSite, deployment: str) -> bool:
-    return "tick" in site.cli("logs", deployment).stdout
+def get_only_allocation(site: BedSite, deployment: str):
+    (allocation,) = site.json("show", deployment)["allocations"]
+    return allocation
 
 
-def told(site: BedSite, deployment: str) -> str:
+def read_timeline(site: BedSite, deployment: str) -> str:
     return "\n".join(event["text"] for event in site.json("show", deployment)["events"])
 
 
-def moving(bed: Bed, window: Visitor) -> tuple[str, BedSite, BedSite]:
-    """Run something that is placed anew when it is lost; return it, its machine, and the one that is free."""
-    for worker in bed.workers:
-        if not get_node(bed, worker.name)["onboarded"]:
-            onboard(window, worker.name)
-    peers = peer_ids(bed) | {"site2": bed.sites[1].json("status")["peer_id"]}
-    others = [peers["site1"], peers["site2"]]
-    tree = json.loads(make_ensemble("moves", failure_recovery="redeploy")) | {"exclude_peers": others}
-    key = deploy_ensemble(bed.sites[0], json.dumps(tree))
-    (name,) = find_running_machines(bed, key)
-    machine, free = sorted(bed.workers, key=lambda one: one.name != name)
-    return key, machine, free
-
-
-def moment(text: str) -> datetime:
-    return datetime.fromisoformat(re.sub(r"\.(\d{6})\d*Z$", r".\1+00:00", text))
-
-
-def test_cut_off_machine_stops_its_work_before_the_replacement_starts(bed: Bed, window: Visitor) -> None:
-    key, machine, free = moving(bed, window)
-    rest = [one.name for one in (*bed.sites, *bed.workers) if one.name != machine.name]
-    (first,) = list_containers(machine, key)
-    bed.cli("partition", f"{machine.name}|{','.join(rest)}")
-    wait_for(
-        lambda: is_running_elsewhere(bed, key, machine.name), what="its new place", timeout_s=120, every_s=1
-    )
-    assert find_running_machines(bed, key) == [free.name]
-    (second,) = list_containers(free, key)
-    with connect_to_engine(machine) as client:
-        ended = moment(client.containers.get(first.id).attrs["State"]["FinishedAt"])
-    assert ended < moment(second.attrs["State"]["StartedAt"])
-    row = allocation(bed.sites[0], key)
-    assert (row["node"], row["status"], row["attempt"]) == (free.name, "running", 2)
-    assert (ledger(bed, machine.name), ledger(bed, free.name)) == (0, 64)
-
-    bed.cli("heal")
-    wait_for(
-        lambda: get_node(bed, machine.name)["state"] == "ready", what="its return", timeout_s=90, every_s=1
-    )
-    assert list_containers(machine, key, running=False) == []
-    assert find_running_machines(bed, key) == [free.name]
-    assert allocation(bed.sites[0], key)["attempt"] == 2
-    assert ledger(bed, machine.name) == 0
-
-
-def test_worker_node_gets_secrets_of_its_own_site_and_of_other_sites(bed: Bed, window: Visitor) -> None:
-    worker = bed.workers[0]
-    if not get_node(bed, worker.name)["onboarded"]:
-        onboard(window, worker.name)
-    value = "s3cr3t-for-a-further-machine"
-    tree = json.loads(make_ensemble("secretive", peer=peer_ids(bed)[worker.name]))
-    run = tree["allocations"]["box"]["execution"]
-    run |= {"cmd": ["sh", "-c", 'echo "is $T"; sleep 600'], "environment": ["T=${secret:TOKEN}"]}
-    for site in bed.sites:
-        site.cli("secrets", "set", "TOKEN", stdin=value)
-        key = deploy_ensemble(site, json.dumps(tree))
-        (box,) = list_containers(worker, key)
-        assert f"T={value}" in box.attrs["Config"]["Env"]
-        wait_for(lambda site=site, key=key: "is" in site.cli("logs", key).stdout, what="its log")
-        assert site.cli("logs", key).stdout == "is ***\n"
-        site.cli("stop", key, "--wait")
-        assert site.cli("logs", key).stdout == "is ***\n"
-        site.cli("secrets", "delete", "TOKEN", "--force")
-    assert find_files_containing(value, *(one.home for one in (*bed.sites, *bed.workers))) == []
+def list_volume_folders(machine: BedSite) -> list[str]:
+    return sorted(folder.name for folder in machine.home.glob("work/volumes/*/[!.]*"))
 
 
 def test_broker_refuses_a_worker_without_a_password(bed: Bed) -> None:
-    address = bed.sites[0].address
-    assert httpx.get(f"{bed.sites[0].url}/livez", timeout=60, trust_env=False).status_code == 200
-    asked = (
-        f"import socket, ssl; s = socket.create_connection(('{address}', 6379), 50); "
+    script = (
+        f"import socket, ssl; s = socket.create_connection(('{bed.sites[0].address}', 6379), 50); "
         "s = ssl._create_unverified_context().wrap_socket(s); "
         "s.sendall(b'PING\\r\\n'); print(s.recv(64))"
     )
-    assert "NOAUTH" in bed.workers[0].within("python3", "-c", asked)
+    assert "NOAUTH" in bed.workers[0].within("python3", "-c", script)
+
+
+def test_worker_node_gets_the_secrets_of_both_sites_and_stores_none(bed: Bed, work: Work) -> None:
+    for site, key in zip(bed.sites, (work.own, work.guest), strict=True):
+        (container,) = list_containers(bed.workers[0], key)
+        assert f"T={SECRET}" in container.attrs["Config"]["Env"]
+        assert site.cli("logs", key).stdout == "is ***\n"
+    assert find_files_containing(SECRET, *(machine.home for machine in (*bed.sites, *bed.workers))) == []
+
+
+def test_dashboard_and_other_site_learn_that_the_node_is_cut_off(
+    bed: Bed, window: Visitor, work: Work
+) -> None:
+    (site, other_site), (worker,) = bed.sites, bed.workers
+    page = window.open("/nodes/")
+    page.evaluate("window.stayed = true")
+    bed.cli("partition", f"{worker.name}|{site.name},{other_site.name}")
+
+    row = page.locator("#nodes tr", has=page.get_by_role("link", name=worker.name, exact=True))
+    expect(row).to_contain_text("Not answering", timeout=30_000)
+    assert page.evaluate("window.stayed") is True
+    expect(window.open(f"/deployments/{work.own}/").locator("#allocations")).to_contain_text("Not answering")
+    wait_for(lambda: "is lost" in read_timeline(other_site, work.guest), what="the news", timeout_s=20)
+    refused = site.cli("logs", work.own, check=False)
+    assert (refused.returncode, "lost" in refused.stderr) == (1, True)
+
+
+def test_cut_off_node_stops_movable_work_before_the_replacement_starts(bed: Bed, work: Work) -> None:
+    site, worker = bed.sites[0], bed.workers[0]
+    wait_for(lambda: is_running_elsewhere(bed, work.movable, worker.name), what="its move", timeout_s=WAIT_S)
+    assert find_running_machines(bed, work.movable) == [site.name]
+    (former,), (replacement,) = (
+        list_containers(node, work.movable, running=False) for node in (worker, site)
+    )
+    ended_at = datetime.fromisoformat(former.attrs["State"]["FinishedAt"])
+    assert ended_at < datetime.fromisoformat(replacement.attrs["State"]["StartedAt"])
+
+
+def test_service_comes_back_from_its_backup_on_another_machine(bed: Bed, work: Work) -> None:
+    site, worker = bed.sites[0], bed.workers[0]
+    wait_for(lambda: is_running_elsewhere(bed, "diary", worker.name), what="its restore", timeout_s=WAIT_S)
+    assert site.cli("exec", "diary", "--", "cat", "/notes/note").stdout == "saved\n"
+    notices = {notice["Title"]: notice["Text"] for notice in site.ask("/dms/notice/list")["Notices"]}
+    assert f"is back on {site.name} from its backup" in notices["diary goes on from its backup"]
+
+
+def test_returning_node_keeps_pinned_work_and_the_lost_volume_and_drops_what_has_moved(
+    bed: Bed, work: Work
+) -> None:
+    (site, other_site), (worker,) = bed.sites, bed.workers
+    (kept,) = re.findall(r"is kept as (notes-lost-\S+)", read_timeline(site, "diary"))
+    bed.cli("heal")
+
+    wait_for(lambda: get_node(bed, worker.name)["state"] == "ready", what="its return", timeout_s=WAIT_S)
+    wait_for(lambda: list_volume_folders(worker) == [kept], what="the new name", timeout_s=WAIT_S)
+    (note,) = worker.home.glob(f"work/volumes/*/{kept}/**/note")
+    assert note.read_text() == "saved\ntoo late\n"
+    assert list_containers(worker, work.movable, running=False) == []
+    wait_for(lambda: "is back" in read_timeline(other_site, work.guest), what="the news", timeout_s=20)
+    for owner, key in ((site, work.own), (other_site, work.guest)):
+        assert get_only_allocation(owner, key)["attempt"] == 1
+        # The node needs a new connection to the broker for this.
+        assert owner.cli("exec", key, "--", "echo", "here").stdout == "here\n"
+
+
+def test_forced_removal_fails_pinned_work_and_the_node_removes_it_on_its_return(bed: Bed, work: Work) -> None:
+    site, worker = bed.sites[0], bed.workers[0]
+    end = ("worker", "end", "--node", worker.name)
+    assert f"the worker of {worker.name} runs" in site.cli(*end, "--force", check=False).stderr
+    worker.cli("down")
+    assert "--force" in site.cli(*end, check=False).stderr
+    assert find_running_machines(bed, work.own) == [worker.name]
+
+    assert site.json(*end, "--force")["Allocations"] == 2
+    wait_for(lambda: site.json("show", work.own)["status"] == "Failed", what="its end")
+    assert "was given up" in site.json("show", work.own)["reason"]
+    bed.cli("start", worker.name)
+    wait_for(
+        lambda: not list_containers(worker, running=False), what="the removal of its containers", timeout_s=60
+    )

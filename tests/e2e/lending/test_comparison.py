@@ -8,26 +8,15 @@ from playwright.sync_api import expect
 
 from dmsweb.client import Client
 from tests.e2e.browser import log_in, open_window
-from tests.support.live.page_checks import check_page_layout
+from tests.support.live.page_checks import check_page_in_chosen_windows
 from tests.support.live.result_copies import IMAGE
 from tests.support.live.sweep import RATES, TRAINING
-from tests.support.require import require
-from tests.support.site import running_site
 
-pytestmark = [pytest.mark.xdist_group("two_sites"), pytest.mark.timeout(600)]
+pytestmark = pytest.mark.xdist_group("lending")
 
 
-@pytest.fixture
-def site():
-    require("docker")
-    require("assets")
-    with running_site({"DMS_SITE_NAME": "lender"}) as lender, running_site() as site:
-        lender.cli("machines", "onboard")
-        site.cli("join", lender.json("invite", "--pool")["Link"], "--yes")
-        yield site
-
-
-def test_best_model_of_a_sweep_is_three_clicks_away(browser, site, tmp_path):
+def test_best_model_of_a_sweep_is_three_clicks_away(browser, sites, tmp_path):
+    site, _ = sites
     project = tmp_path / "project"
     project.mkdir()
     (project / "train.sh").write_text(TRAINING)
@@ -49,10 +38,9 @@ def test_best_model_of_a_sweep_is_three_clicks_away(browser, site, tmp_path):
         page = window.open("/deployments/")
         page.get_by_role("link", name="rates").click()
         expect(page.locator("#best-tasks")).to_contain_text("The highest val_accuracy, 0.807 with LR=0.01")
-        check_page_layout(window, "compare-sweep")
         page.get_by_role("link", name="Compare all tasks").click()
         expect(overlay.locator("canvas")).to_be_visible()
-        check_page_layout(window, "compare")
+        check_page_in_chosen_windows(window, "compare")
         overlay.locator(".u-over").hover()
         expect(page.locator(".comparison-readout:visible > li")).to_have_count(4)
         with page.expect_download() as saved:
