@@ -4,6 +4,7 @@ import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import cache
 from inspect import getclosurevars
 from typing import Any
 
@@ -46,6 +47,7 @@ def roll_back_changes() -> Iterator[None]:
         transaction.set_rollback(True)
 
 
+@cache
 def list_routes() -> dict[str, tuple[str, str]]:
     """Return every method of every route outside the admin: by its entry, the method and the pattern's text."""
     found: dict[str, tuple[str, str]] = {}
@@ -53,6 +55,8 @@ def list_routes() -> dict[str, tuple[str, str]]:
     def walk(patterns: Any, before: str) -> None:
         for pattern in patterns:
             text = before + str(pattern.pattern)
+            if text.startswith("admin/"):
+                continue
             if hasattr(pattern, "url_patterns"):
                 walk(pattern.url_patterns, text)
                 continue
@@ -61,7 +65,7 @@ def list_routes() -> dict[str, tuple[str, str]]:
                 found[key if method == "GET" else f"{method}:{key}"] = method, text
 
     walk(get_resolver().url_patterns, "")
-    return {key: way for key, way in found.items() if not way[1].startswith("admin/")}
+    return found
 
 
 def list_methods(view: Any) -> set[str]:
