@@ -1,12 +1,18 @@
-"""One real site lends its machine to another. The guest reaches what the owner allows, and nothing else."""
+"""One real site lends its machine to another. The guest reaches what the owner allows, and nothing else.
+
+The tests share a deployment of each site, and run in order.
+"""
 
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 import docker
+import httpx
 import pytest
 
 from dmsweb.testbed.rules.plan import LAN_MACHINE, LAN_ROUTER, PORT
@@ -30,7 +36,7 @@ from workers.executors.base import LABEL
 
 pytestmark = pytest.mark.timeout(600)
 EVERYTHING = {"internet", "machine", "dashboard", "router", *BEYOND}
-KILL_OPTIONS = {"site": (), "engine": ("--engine",), "machine": ("--machine",)}
+KILL_OPTIONS = {"machine": ("--machine",), "engine": ("--engine",), "site": ()}
 
 
 @dataclass
@@ -50,19 +56,36 @@ class Lent:
     def owner(self) -> BedSite:
         return self.bed.sites[1]
 
-    def ensemble(self, folder: Path, script: str = "trap exit TERM; sleep 3600 & wait", **more: Any) -> str:
-        service = WEB | {"execution": WEB["execution"] | {"cmd": ["sh", "-c", script]}}
-        node = {"allocations": ["web"], "peer": get_peer_id(self.owner), "failure_recovery": "restart"}
+    def write_ensemble(self, folder: Path, script: str, **more: Any) -> str:
+        """Write a service for the owner's machine, which serves a published port while it runs a script."""
+        command = [
+            "sh",
+            "-c",
+            f"echo served > /tmp/index.html; httpd -p 80 -h /tmp; trap exit TERM; {script}",
+        ]
+        service = WEB | {"execution": WEB["execution"] | {"cmd": command}}
+        node = {
+            "allocations": ["web"],
+            "peer": get_peer_id(self.owner),
+            "failure_recovery": "restart",
+            "ports": [{"public": 0, "private": 80, "allocation": "web"}],
+        }
         return write_ensemble(folder, {"allocations": {"web": service}, "nodes": {"one": node}, **more})
+
+    def list_containers(self, key: str) -> list[str]:
+        with closing(docker.APIClient(self.owner.docker)) as engine:
+            labels = [f"{LABEL}.deployment={key}", f"{LABEL}.allocation"]
+            return [container["Id"] for container in engine.containers(filters={"label": labels})]
 
     def reached(self, key: str) -> set[str]:
         """Return the places that answer the container of a deployment."""
         tries = (f"timeout 8 wget -qO/dev/null {url} && echo {name} &" for name, url in self.places.items())
+        (container,) = wait_for(lambda: self.list_containers(key), timeout_s=120)
         with closing(docker.DockerClient(self.owner.docker)) as engine:
-            labels = [f"{LABEL}.deployment={key}", f"{LABEL}.allocation"]
-            (container,) = wait_for(lambda: engine.containers.list(filters={"label": labels}), timeout_s=120)
-            said = container.exec_run(["sh", "-c", " ".join([*tries, "wait"])], stderr=False).output
-        return set(said.decode().split())
+            result = engine.containers.get(container).exec_run(
+                ["sh", "-c", " ".join([*tries, "wait"])], stderr=False
+            )
+        return set(result.output.decode().split())
 
     def comes_to_reach(self, key: str, places: set[str]) -> None:
         wait_for(lambda: self.reached(key) == places, what=f"exactly {sorted(places)}", timeout_s=60)
@@ -88,64 +111,69 @@ def lent() -> Iterator[Lent]:
         yield Lent(bed, places | {"dashboard": f"http://{machine.address}:{PORT}/livez"}, lan)
 
 
-@pytest.fixture
-def work(lent: Lent, tmp_path: Path) -> Iterator[str]:
-    """A deployment of the guest."""
-    key = deploy(lent.guest, lent.ensemble(tmp_path))["id"]
-    yield key
-    shut_down(lent.guest, key)
+@pytest.fixture(scope="module")
+def work(lent: Lent, tmp_path_factory: pytest.TempPathFactory) -> str:
+    """A deployment of the guest. From its first moment on, it keeps trying to reach the owner's router."""
+    script = f"while :; do timeout 1 wget -qO- {lent.places['router']}; sleep 0.2; done 2>/dev/null"
+    return deploy(lent.guest, lent.write_ensemble(tmp_path_factory.mktemp("guest"), script))["id"]
 
 
-def test_guest_reaches_only_the_internet_unless_the_owner_allows_more(
-    lent: Lent, work: str, tmp_path: Path
+def test_work_of_the_owner_reaches_everything_until_an_update_sets_egress_none(
+    lent: Lent, tmp_path: Path
 ) -> None:
-    own = deploy(lent.owner, lent.ensemble(tmp_path))["id"]
-    assert lent.reached(own) == EVERYTHING
+    write_file = partial(lent.write_ensemble, tmp_path, "sleep 3600 & wait", metadata={"name": "own"})
+    key = deploy(lent.owner, write_file())["id"]
+    assert lent.reached(key) == EVERYTHING
+    lent.owner.cli("apply", "-f", write_file(egress="none"), "--wait", "--yes")
+    assert lent.reached(key) == set()
+    shut_down(lent.owner, key)
+    lent.lan.arrivals.clear()
+
+
+def test_guest_reaches_only_the_internet_and_cannot_change_that(lent: Lent, work: str) -> None:
+    command = ("actor", "cmd", "/dms/firewall/set", "--dest", lent.owner.did)
+    result = lent.guest.cli(*command, '{"For": "guests", "Reach": "everything"}', check=False)
+    assert result.returncode and "capability" in result.stderr, result.stderr
     assert lent.reached(work) == {"internet"}
-    shut_down(lent.owner, own)
-
-    asked = ("actor", "cmd", "/dms/firewall/set", "--dest", lent.owner.did)
-    done = lent.guest.cli(*asked, '{"For": "guests", "Reach": "everything"}', check=False)
-    assert done.returncode and "capability" in done.stderr, done.stderr
-    assert lent.reached(work) == {"internet"}
-
-    for command, places in (
-        (("allow", BEYOND[0]), {"internet", BEYOND[0]}),
-        (("withdraw", BEYOND[0]), {"internet"}),
-        (("reach", "nothing"), set()),
-        (("reach", "everything"), EVERYTHING),
-        (("reach", "usual"), {"internet"}),
-    ):
-        lent.owner.cli("firewall", *command, "--for", lent.guest.did)
-        lent.comes_to_reach(work, places)
 
 
-def test_egress_none_blocks_all_outgoing_traffic(lent: Lent, tmp_path: Path) -> None:
-    for site in lent.bed.sites:
-        key = deploy(site, lent.ensemble(tmp_path, egress="none"))["id"]
-        assert lent.reached(key) == set()
-        shut_down(site, key)
+def test_published_port_of_a_guest_listens_only_on_loopback_and_opens_through_its_site(
+    lent: Lent, work: str
+) -> None:
+    (port,) = (port for port in lent.owner.json("lending")["Ports"] if port["Service"] == "web")
+    assert not port["Open"]
+    addresses = [
+        address for address in list_leftovers(lent.owner)["ports"] if address.endswith(f":{port['Port']}")
+    ]
+    assert addresses == [f"127.0.0.1:{port['Port']}"]
+    token = lent.guest.json("deployments", "service-token", "new", work, "web", "80")["Token"]
+    response = httpx.get(lent.guest.url, headers={"X-DMS-Token": token}, trust_env=False, timeout=60)
+    assert response.text == "served\n"
 
 
 @pytest.mark.parametrize("victim", rotate(list(KILL_OPTIONS), 1, others=pytest.mark.soak))
-def test_no_packet_of_a_guest_reaches_the_lan_over_a_restart(lent: Lent, tmp_path: Path, victim: str) -> None:
-    knocks = f"while :; do timeout 1 wget -qO- {lent.places['router']}; sleep 0.2; done 2>/dev/null"
-    lent.lan.arrivals.clear()
-    key = deploy(lent.guest, lent.ensemble(tmp_path, knocks))["id"]
+def test_no_packet_of_a_guest_reaches_the_lan_over_a_restart(lent: Lent, work: str, victim: str) -> None:
     lent.bed.cli("kill", lent.owner.name, *KILL_OPTIONS[victim])
     lent.bed.cli("start", lent.owner.name)
-    wait_for(lambda: get_status(lent.guest, key) == "Running", what="Running", timeout_s=120)
-    lent.comes_to_reach(key, {"internet"})
+    wait_for(lambda: get_status(lent.guest, work) == "Running", what="Running", timeout_s=120)
+    lent.comes_to_reach(work, {"internet"})
     assert lent.lan.arrivals == []
-    # The control: the same loop is seen as soon as the owner allows it.
-    router = lent.places["router"].split("/")[2].partition(":")[0]
-    lent.owner.cli("firewall", "allow", router)
-    wait_for(lambda: lent.lan.arrivals, what="a knock")
-    lent.owner.cli("firewall", "withdraw", router)
-    shut_down(lent.guest, key)
 
 
-def test_no_rule_is_left_when_the_site_stops_without_guests(lent: Lent) -> None:
+def test_rules_of_the_owner_apply_to_a_running_guest(lent: Lent, work: str) -> None:
+    router = urlsplit(lent.places["router"]).hostname
+    lent.owner.cli("firewall", "allow", router, "--for", lent.guest.did)
+    # The control of the test before: the guest's loop is seen as soon as the owner allows it.
+    wait_for(lambda: lent.lan.arrivals, what="a request of the guest")
+    assert lent.reached(work) == {"internet", "router"}
+    lent.owner.cli("firewall", "withdraw", router, "--for", lent.guest.did)
+    lent.owner.cli("firewall", "reach", "nothing", "--for", lent.guest.did)
+    lent.comes_to_reach(work, set())
+
+
+def test_no_rule_is_left_when_the_site_stops_without_guests(lent: Lent, work: str) -> None:
+    shut_down(lent.guest, work)
+    wait_for(lambda: not lent.list_containers(work), what="the removal of the guest's container")
     assert "rules" in list_leftovers(lent.owner)
     lent.owner.cli("down")
     assert list_leftovers(lent.owner) == {"ports": [f"*:{MOCK_PORT}"] * 2}  # the mock server's

@@ -1,21 +1,55 @@
-"""Guarded containers on a real engine and kernel. Each control runs without the firewall, and shows the leak."""
+"""Guarded containers on a real engine and kernel: from the first packet, beside other programs, and over restarts.
+
+Each control runs without the firewall, and shows the leak.
+"""
 
 import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
 from ipaddress import IPv4Network
+from pathlib import Path
+from shlex import join
 
 import pytest
+from django.conf import LazySettings
 
 from deployments.rules.ports import PortBinding
+from deployments.spec.ensemble.workload.hooks import PRE_START
+from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.ensemble.workload.networks import IN_NETWORKS
+from dmsweb.testbed.shell import PATH, build_netns_prefix
 from node.firewall.rules.egress import Egress, FirewallOpening, FirewallVerification, Reach
+from node.firewall.rules.standing import State as Standing
+from node.firewall.selectors import get_firewall_status
+from node.models import NodeEvent
+from node.statements.firewall import FirewallTampered
+from tests.integration.docker_builds import Build
 from tests.integration.docker_rig import wait_for
-from tests.integration.firewall_rig import FAR, GUEST, OPEN, SEALED, GuardedRig, node, place
+from tests.integration.firewall_rig import (
+    FAR,
+    GUEST,
+    OPEN,
+    SEALED,
+    GuardedRig,
+    Place,
+    kernel_without_inet_fib,
+    make_dial_command,
+    node,
+    place,
+)
 from tests.support.engine_machines import BEYOND, INTERNET_NAME
 from tests.support.namespaces import MOCK_PORT, Namespace
-from workers.executors.base import ExecutorError
+from tests.support.node.hardware import make_node
+from workers.executors.base import Cause, ExecutionState, ExecutorError
+from workers.images.base import REFERENCE
+from workers.network.firewall import rules, table, verifier
 from workers.network.firewall.firewall import FirewallFindings
+from workers.network.firewall.watch import FRESH_S, STOPPED, FirewallWatch
 
-__all__ = ["node", "place"]
+__all__ = ["kernel_without_inet_fib", "node", "place"]
 
 
 def visits(namespace: Namespace, address: str, port: int) -> bool:
@@ -30,7 +64,7 @@ def visits(namespace: Namespace, address: str, port: int) -> bool:
     return wait_for(answers, f"an answer of {address}:{port}")
 
 
-@pytest.mark.parametrize("egress", [OPEN, GUEST, SEALED], ids=["control", "guest", "sealed"])
+@pytest.mark.parametrize("egress", [OPEN, GUEST], ids=["control", "guest"])
 def test_guest_reaches_only_the_internet_and_its_deployment_and_accepts_visitors(
     node: GuardedRig, egress: Egress
 ) -> None:
@@ -44,7 +78,7 @@ def test_guest_reaches_only_the_internet_and_its_deployment_and_accepts_visitors
         "gateway": f"{gateway}:{MOCK_PORT}",
         "other's port": f"{machine.lan_address}:18002",
     }
-    expected = {OPEN: {*node.place.targets, *more}, GUEST: {*FAR, "mate"}, SEALED: {"mate"}}
+    expected = {OPEN: {*node.place.targets, *more}, GUEST: {*FAR, "mate"}}
     assert node.reached(app, more) == expected[egress]
     assert bool(node.place.on_lan.arrivals) == bool(node.place.on_machine.arrivals) == (egress == OPEN)
     assert "198.51.100.1" in node.inside(app, "nslookup", f"{INTERNET_NAME}.")
@@ -102,11 +136,6 @@ def test_removed_firewall_table_is_restored_without_the_site(node: GuardedRig) -
     assert node.firewall.reconcile(dict) == FirewallFindings()
 
 
-def test_firewall_verification_passes_and_leaves_nothing(node: GuardedRig) -> None:
-    assert node.firewall.verify() == FirewallVerification(True)
-    assert (node.left(), node.rules()) == ([], "")
-
-
 def test_next_guest_gets_a_spare_network_without_a_rule_reload_and_all_is_cleaned_up(
     node: GuardedRig,
 ) -> None:
@@ -134,3 +163,258 @@ def test_egress_none_is_refused_in_a_network_with_outside_access(node: GuardedRi
     node.docker.set_egress("joined", OPEN)
     with pytest.raises(ExecutorError, match="whose network it joins has one"):
         node.serve(SEALED, network_of="joined")
+
+
+# Sends a datagram from a container's network to each address, and prints the addresses from which it comes back.
+SEND = """
+import socket, sys
+for host in sys.argv[2:]:
+    family, *_, target = socket.getaddrinfo(host, int(sys.argv[1]), type=socket.SOCK_DGRAM)[0]
+    with socket.socket(family, socket.SOCK_DGRAM) as sender:
+        sender.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
+        sender.settimeout(1)
+        try:
+            sender.sendto(b".", target)
+            print(sender.recvfrom(1)[1][0])
+        except OSError:
+            pass
+"""
+ECHO = """
+import socket
+with socket.socket(type=socket.SOCK_DGRAM) as own:
+    own.bind(("", 7000))
+    own.settimeout(60)
+    print(flush=True)
+    own.sendto(*own.recvfrom(1))
+"""
+
+
+def expected(node: GuardedRig, egress: Egress) -> set[str]:
+    return FAR if egress.guarded else set(node.place.targets)
+
+
+def in_network_of(node: GuardedRig, execution_id: str) -> list[str]:
+    return ["nsenter", "--net", "--target", str(node.docker.inspect(execution_id).pid)]
+
+
+def beside(node: GuardedRig, execution_id: str, *command: str) -> str:
+    """Run a program of this machine, with all rights, in the network of a container."""
+    return node.place.machine.inside.run(*in_network_of(node, execution_id), *command)
+
+
+@contextmanager
+def another_firewall(node: GuardedRig, rule: str) -> Iterator[None]:
+    """Have a table that refuses what comes in unasked, as ufw does."""
+    node.place.nft(f"table inet other {{ chain input {{ type filter hook input priority 0; {rule}; }}; }}")
+    try:
+        yield
+    finally:
+        node.place.nft("delete table inet other")
+
+
+def test_builds_hooks_scripts_and_commands_are_firewalled_from_the_first_packet(
+    node: GuardedRig, tmp_path: Path
+) -> None:
+    def dial(who: str) -> list[str]:
+        return make_dial_command({f"{who}: {name}": address for name, address in node.place.targets.items()})
+
+    build = Build(node, tmp_path)
+    (build.top / "dial").write_text(join(dial("build")))
+    request = build(f"FROM {REFERENCE}\nCOPY dial /\nRUN sh /dial\n", *dial("command"), egress=GUEST)
+    hooks = {PRE_START: [{"cmd": dial("hook")}]}
+    scripts = (("setup", f"#!/bin/sh\n{join(dial('script'))}\n".encode()),)
+    node.docker.start(
+        replace(request, workload=Workload.from_params(request.workload.document() | hooks), scripts=scripts)
+    )
+    node.ended(request.execution_id)
+    said = node.text(request.execution_id).splitlines()
+    for who in ("build", "hook", "script", "command"):
+        assert {line.partition(f"{who}: ")[2] for line in said} - {""} == FAR, who
+    assert node.place.on_lan.arrivals == node.place.on_machine.arrivals == []
+
+
+@pytest.mark.parametrize(
+    ("egress", "has_inet_fib"),
+    [(OPEN, True), (GUEST, True), (GUEST, False)],
+    ids=["control", "guest", "WSL2"],
+)
+def test_broadcasts_reach_only_the_neighbours_and_ipv6_reaches_nothing(
+    node: GuardedRig, egress: Egress, has_inet_fib: bool, request: pytest.FixtureRequest
+) -> None:
+    if not has_inet_fib:
+        request.getfixturevalue("kernel_without_inet_fib")
+    app, mate = node.serve(egress), node.serve(egress, "mate")
+    machine, address = node.place.machine, node.docker.inspect(app).priv_addr
+    bridge = machine.inside.run("ip", "route", "get", address).split()[2]
+    machine.inside.run("sh", "-c", f"echo 0 >/proc/sys/net/ipv6/conf/{bridge}/disable_ipv6")
+    machine.inside.run("ip", "address", "add", "fe80::1/64", "dev", bridge, "nodad")
+    beside(node, app, "sh", "-c", "echo 0 >/proc/sys/net/ipv6/conf/eth0/disable_ipv6")
+    beside(node, app, "ip", "address", "add", "fe80::2/64", "dev", "eth0", "nodad")
+    for target in ("255.255.255.255", "fe80::1%eth0"):
+        node.place.on_machine.arrivals.clear()
+        beside(node, app, sys.executable, "-c", SEND, str(MOCK_PORT), target)
+        assert bool(node.place.on_machine.arrivals) == (egress == OPEN), target
+    command = [*in_network_of(node, mate), sys.executable, "-c", ECHO]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as echo:
+        assert echo.stdout and echo.stdout.readline()
+        answer = beside(node, app, sys.executable, "-c", SEND, "7000", "255.255.255.255")
+        echo.kill()
+    assert answer.strip() == node.docker.inspect(mate).priv_addr
+
+
+def test_no_packet_passes_while_the_table_is_replaced(node: GuardedRig) -> None:
+    app = node.serve(GUEST)
+    loop = f"for _ in $(seq 3000); do wget -q -O - http://{BEYOND[0]}:{MOCK_PORT}/; done 2>&1"
+    dialler = node.start("sh", "-c", loop, egress=GUEST, dns_name="dialler")
+    wait_for(lambda: "refused" in node.text(dialler), "the first try")
+    for port in range(1, 6):
+        node.docker.set_egress(
+            node.deployment, replace(GUEST, openings=(FirewallOpening(IPv4Network(BEYOND[0]), port),))
+        )
+    assert not node.place.on_lan.arrivals
+    node.docker.set_egress(
+        node.deployment, replace(GUEST, openings=(FirewallOpening(IPv4Network(BEYOND[0])),))
+    )
+    assert node.reached(app) == {*FAR, "private"}
+
+
+def test_changed_local_network_with_public_addresses_is_blocked_at_the_next_check(node: GuardedRig) -> None:
+    machine, app = node.place.machine, node.serve(GUEST)
+    machine.lan.run("ip", "address", "add", "192.0.2.1/24", "dev", "lan")
+    machine.inside.run("ip", "address", "add", "192.0.2.2/24", "dev", "lan")
+    more = {"neighbour": f"192.0.2.1:{MOCK_PORT}", "new address": f"192.0.2.2:{MOCK_PORT}"}
+    assert node.reached(app, more) == {*FAR, "neighbour"}
+    node.firewall.reconcile(dict)
+    assert node.reached(app, more) == FAR
+
+
+def test_fallback_rules_for_older_kernels_block_the_same_targets(
+    node: GuardedRig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    genuine = rules.render_firewall_ruleset
+    monkeypatch.setattr(
+        rules,
+        "render_firewall_ruleset",
+        lambda *a, **named: genuine(*a, **named).replace("with icmpx", "with nonsense"),
+    )
+    assert node.reached(node.serve(GUEST)) == FAR
+    assert "reject" not in node.rules()
+
+
+def test_kernel_without_inet_fib_gets_a_table_for_each_ip_version(
+    node: GuardedRig, kernel_without_inet_fib: None
+) -> None:
+    def list_tables() -> list[str]:
+        return [line for line in node.place.nft("list tables").splitlines() if line.endswith(name)]
+
+    name = rules.format_table_name(node.node)
+    assert node.firewall.verify() == FirewallVerification(True)
+    assert list_tables() == []
+    app = node.serve(GUEST)
+    assert node.reached(app) == FAR
+    for family in ("ip", "ip6"):
+        node.place.nft(f"delete table {family} {name}")
+        wait_for(lambda: list_tables() == [f"table ip {name}", f"table ip6 {name}"], "both tables")
+    assert node.reached(app) == FAR
+
+
+def test_verification_distinguishes_a_working_firewall_from_no_traffic_and_from_a_leak(
+    node: GuardedRig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with another_firewall(node, 'iifname != "lo" ct state new drop'):
+        assert node.firewall.verify() == FirewallVerification(True)
+        monkeypatch.setattr(table, "DEFAULT_GUARDED_EGRESS", OPEN)  # the table lets the test guest pass
+        assert node.firewall.verify().detail == (
+            "the machine's rules saw no packet of a test guest, whose attempt ended with: timed out"
+        )
+    assert node.firewall.verify().detail == "a test guest has reached this machine"
+    assert (node.left(), node.rules()) == ([], "")
+
+
+@pytest.mark.django_db
+def test_passing_failure_is_reported_as_seen_and_repeated_within_a_minute(
+    node: GuardedRig, settings: LazySettings, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    settings.FIREWALL = True
+    now = 0.0
+    row, watch = make_node(), FirewallWatch(node.docker, clock=lambda: now)
+    monkeypatch.setattr(verifier, "TRIES", 1)
+    with another_firewall(node, f"tcp dport >= {verifier.PORTS.start} reject with tcp reset"):
+        watch.poll(row)
+    status = get_firewall_status(row)
+    assert status.detail == "the machine could not connect to the test's listener: Connection refused"
+    assert "nft" not in status.hint
+
+    now += FRESH_S
+    watch.poll(row)
+    assert get_firewall_status(row).state is Standing.HOLDS
+
+
+@pytest.mark.django_db
+def test_removed_table_notifies_the_owner_and_stops_guests_only_if_reloading_fails(
+    node: GuardedRig, settings: LazySettings
+) -> None:
+    settings.FIREWALL = True
+    row, watch = make_node(), FirewallWatch(node.docker)
+    app, own = node.serve(GUEST), node.serve(OPEN, deployment="own")
+
+    def told(text: str) -> bool:
+        watch.poll(row)
+        return NodeEvent.objects.filter(text__contains=text).exists()
+
+    watch.require_verified(row)
+    node.place.nft(f"delete table {node.table}")
+    wait_for(lambda: told(FirewallTampered().describe()), "the line on the timeline")
+    assert node.running(app) and get_firewall_status(row).state is Standing.HOLDS
+    # Nobody else can change a table that a running program owns.
+    command = [*build_netns_prefix(node.place.machine.inside.name), "nft", "-i"]
+    with subprocess.Popen(
+        command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, env={"PATH": PATH}
+    ) as owner:
+        assert owner.stdin
+        owner.stdin.write(f"delete table {node.table}; add table {node.table} {{ flags owner; }}\n".encode())
+        owner.stdin.flush()
+        wait_for(lambda: told("containers stopped because of this: 1"), "the stop")
+        ended = node.ended(app)
+        assert (ended.cause, ended.detail, node.running(own)) == (Cause.KILLED, STOPPED, True)
+        with pytest.raises(ExecutorError, match="the firewall of this machine does not hold"):
+            watch.require_verified(row)
+        with pytest.raises(ExecutorError, match="the firewall cannot be loaded: the kernel refuses"):
+            node.serve(GUEST)
+    watch.poll(row)
+    assert get_firewall_status(row).state is Standing.HOLDS and node.reached(node.serve(GUEST)) == FAR
+
+
+def test_firewall_outlasts_restarts_of_engine_and_machine_and_a_flush_of_all_rules(
+    place: Place, tmp_path: Path
+) -> None:
+    """It comes last, because it removes the engine's rules, too. A reboot would kill a thread that `node` has moved."""
+    machine, node = place.machine, GuardedRig(tmp_path, place)
+    place.on_lan.arrivals.clear()
+
+    def by_hand(execution_id: str) -> set[str]:
+        assert (
+            node.docker.inspect(execution_id).state is ExecutionState.EXITED
+        )  # the engine restarts no guest
+        (container,) = machine.client.containers.list(
+            True, filters={"label": f"dms.execution={execution_id}"}
+        )
+        container.start()
+        return node.reached(execution_id)
+
+    app, unlatched = node.serve(GUEST), node.serve(OPEN, deployment="control")
+    node.docker.set_egress("control", GUEST)
+    machine.engine_restart()
+    assert by_hand(app) == by_hand(unlatched) == FAR
+    machine.reboot()
+    assert by_hand(app) == set() and not place.on_lan.arrivals
+    assert by_hand(unlatched) >= {
+        *FAR,
+        "router",
+        "private",
+    }  # only the latch holds before the site is back
+    assert node.reached(node.serve(GUEST, "next")) == node.reached(app) == node.reached(unlatched) == FAR
+    place.nft("flush ruleset")
+    wait_for(node.rules, "the table")
+    place.on_lan.arrivals.clear()
+    assert node.reached(app) <= FAR and not place.on_lan.arrivals

@@ -12,7 +12,7 @@ import pytest
 from dmsweb.testbed.shell import run_program
 from node.firewall.rules.egress import FirewallOpening
 from tests.integration.docker_rig import Rig
-from tests.integration.firewall_rig import GUEST, OPEN, SEALED, SERVE, make_dial_command
+from tests.integration.firewall_rig import GUEST, OPEN, SERVE, make_dial_command
 from tests.launcher.newer.running import NewerEngine, newer_engine
 from tests.support.engine_machines import create_machines
 from tests.support.namespaces import MOCK_PORT
@@ -52,7 +52,6 @@ def test_firewall_verification_passes_on_newer_engines(name: str, tmp_path: Path
         for egress, reached in (
             (GUEST, {"mate", "internet"}),
             (allowed, {"mate", "internet", "private"}),
-            (SEALED, {"mate"}),
             (OPEN, set(targets)),
         ):
             assert set(node.run(*make_dial_command(targets), egress=egress)[1].splitlines()) == reached

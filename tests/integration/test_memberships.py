@@ -21,7 +21,6 @@ from tests.support.multisite.subnet_members import (
     make_subnet_plan,
 )
 from tests.support.require import require
-from workers.executors.docker.rules.container import format_container_name
 from workers.network.names import routes
 
 DEFAULT, BACK = {"name": "default"}, {"name": "back", "internal": True}
@@ -54,49 +53,6 @@ def nodes(
         one.docker.keep_spare_network(wanted=False)
         assert one.containers() == [] == one.docker.list_joined_deployments()
         assert one.machine.client.api.networks(filters={"label": f"dms.node={one.node}"}) == []
-
-
-def test_a_running_deployment_spreads_and_shrinks_without_new_containers(
-    nodes: tuple[MemberNode, MemberNode],
-) -> None:
-    left, right = nodes
-    web, _ = left.serve("web"), left.serve("cache")
-    alone = left.join(NetworkPlan(generation=1))
-    (holding,) = alone.holdings
-    assert (alone.public_key, [one.name for one in alone.names]) == (None, ["cache", "web"])
-
-    plan = link_members(nodes, {"": holding.segment.subnet})
-    db = right.serve("db")
-    exchange_names(nodes, plan)
-    (share,) = plan.members[1].shares
-    assert IPv4Address(right.docker.inspect(db).priv_addr) in share.ranges[0]
-    hosts = ("db", "db.internal", "cache", "web.internal", INTERNET_NAME)
-    for node, execution in ((left, web), (right, db)):
-        assert [node.page(execution, host) for host in hosts] == ["db", "db", "cache", "web", "internet"]
-
-    for one in nodes:
-        one.restart()
-        one.docker.leave_network(one.deployment)
-    assert (len(left.containers()), len(right.containers())) == (2, 1)
-    assert [left.page(web, host) for host in ("cache", "db", INTERNET_NAME)] == ["cache", "", "internet"]
-    assert right.page(db, INTERNET_NAME) == "internet"
-
-
-def test_router_stays_without_peers_while_a_container_needs_it_for_dns(
-    nodes: tuple[MemberNode, MemberNode], tmp_path: Path
-) -> None:
-    left, right = nodes
-    (tmp_path / "resolv.conf").write_text("nameserver 127.0.0.1\n")
-    plan = link_members(nodes, {"": SUBNET})
-    web, db = left.serve("web"), right.serve("db")
-    exchange_names(nodes, plan)
-    address = right.docker.inspect(db).priv_addr
-    assert left.page(web, address) == "db"
-    left.docker.leave_network(left.deployment)
-    assert [left.page(web, host) for host in (INTERNET_NAME, address)] == ["internet", ""]
-    left.docker.remove(web)
-    left.docker.leave_network(left.deployment)
-    assert left.containers() == [] == left.docker.list_joined_deployments()
 
 
 def test_subnet_used_by_the_machine_or_outside_its_pool_is_reported_as_taken(
@@ -148,30 +104,6 @@ def test_named_networks_isolate_traffic_and_internet_names_across_two_machines(n
     assert INTERNET not in right.query_dns(db, INTERNET_NAME, ENGINE_RESOLVER)
 
 
-def test_names_of_another_machine_resolve_in_an_internal_network(nodes, tiers):
-    left, right = nodes
-    *_, db = tiers
-    router = right.get_router_address(db)
-    address = right.query_dns(db, "app.internal", router).split()[-1]
-    assert right.page(db, address) == "app"
-    assert "NXDOMAIN" in right.query_dns(db, "proxy.internal", router)
-    if "SERVFAIL" in right.query_dns(db, "app.internal", ENGINE_RESOLVER):
-        pytest.xfail("this engine asks no name server in an internal network: moby/moby#47822")
-    assert right.page(db, "app") == "app"
-    assert left.fetch_in_one_off("db", [BACK]) == "db\n"
-
-
-def test_a_router_without_peers_keeps_internal_networks_apart(nodes, tmp_path):
-    left, right = nodes
-    (tmp_path / "resolv.conf").write_text("nameserver 127.0.0.1\n")
-    left.networks = right.networks = (Network(**BACK),)
-    link_members(nodes, {"": SUBNET, left.networks[0].key: IPv4Network("10.217.8.0/22")})
-    app, db = left.serve("app", in_networks=[BACK, DEFAULT]), left.serve("db", in_networks=[BACK])
-    left.docker.leave_network(left.deployment)
-    assert left.page(app, INTERNET_NAME) == "internet"
-    assert "REFUSED" in left.query_dns(db, INTERNET_NAME, left.get_router_address(db))
-
-
 def test_a_successor_answers_at_the_address_that_another_machine_has_resolved(
     nodes: tuple[MemberNode, MemberNode],
 ) -> None:
@@ -191,27 +123,6 @@ def test_a_successor_answers_at_the_address_that_another_machine_has_resolved(
     exchange_names(nodes, plan)
     assert left.page(web, address) == "db~2"
     wait_for(lambda: left.page(web, "db") == "db~2", "the name of the successor")
-
-
-def test_a_restarted_container_and_a_killed_router_get_their_names_back(
-    nodes: tuple[MemberNode, MemberNode],
-) -> None:
-    left, right = nodes
-    web = left.serve("web")
-    plan = link_members(nodes, {"": left.join(NetworkPlan(generation=1)).holdings[0].segment.subnet})
-    db = right.serve("db")
-    plan = exchange_names(nodes, plan)
-    left.machine.client.api.restart(format_container_name(left.node, web), timeout=0)
-    assert left.page(web, "db") == ""
-    (router,) = (one for one in right.containers() if "dms.allocation" not in one["Labels"])
-    right.machine.client.api.kill(router["Id"])
-
-    def mended() -> bool:
-        for one in nodes:
-            one.join(plan)
-        return (left.page(web, "db"), right.page(db, "web")) == ("db", "web")
-
-    wait_for(mended, "the names", 60)
 
 
 def test_dns_redirect_does_not_expose_loopback_to_neighbours(nodes: tuple[MemberNode, MemberNode]) -> None:

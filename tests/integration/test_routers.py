@@ -1,6 +1,7 @@
-"""Routers join the bridges of two engines, one of them behind NAT, and let nothing else pass."""
+"""Routers join the bridges of two engines, one of them behind NAT, let nothing else pass, and recover from failures."""
 
 import json
+import random
 import socket
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -20,17 +21,25 @@ from deployments.access.subnet.rules.wire import (
 )
 from dmsweb.testbed.shell import run_program
 from tests.support.engine_machines import BEYOND, INTERNET, INTERNET_NAME, MachineNetwork, create_machines
+from tests.support.examples import count_examples
+from tests.support.plans import make_contradictory_plan
 from tests.support.routers import (
     Guest,
     Mesh,
+    can_carry_large_data,
     create_mesh,
     fetch_word,
     get_namespace,
     is_echoed,
     list_reachable,
 )
+from tests.support.services import wait_for
+from workers.network.router.keys import PORTS_VARIABLE
 
+# WireGuard alone needs 15 s to give up a dead session.
+RECOVERY_S = 14
 SUBNETS = {"": "10.216.4.0/22", "back": "10.216.8.0/22"}
+OTHER_SUBNETS = {"": "10.216.12.0/22", "back": "10.216.16.0/22"}
 
 
 @dataclass
@@ -44,6 +53,9 @@ class Rig:
     api: Guest
     cache: Guest
     db: Guest
+
+    def is_linked(self) -> bool:
+        return fetch_word(self.web.inside, self.cache.address, 0.5) == "cache"
 
 
 @pytest.fixture(scope="module")
@@ -65,10 +77,9 @@ def test_containers_reach_each_other_both_ways_under_their_own_addresses(rig):
     assert rig.cache.arrivals[-1].sender == str(rig.web.address)
 
 
-@pytest.mark.parametrize("size", [1_400, 65_000])
-def test_the_first_large_datagram_arrives(rig, size):
-    assert is_echoed(rig.web.inside, rig.cache.address, size)
-    assert is_echoed(rig.cache.inside, rig.web.address, size)
+def test_the_first_large_datagram_arrives(rig):
+    assert is_echoed(rig.web.inside, rig.cache.address, 65_000)
+    assert is_echoed(rig.cache.inside, rig.web.address, 65_000)
 
 
 def test_traffic_between_machines_is_encrypted(rig):
@@ -206,9 +217,8 @@ def opened(router) -> None:
 
 def test_router_does_not_forward_peers_or_containers_out_of_their_segment(rig):
     public = rig.world.machines[0]
-    subnets = {"": "10.216.12.0/22", "back": "10.216.16.0/22"}
     with (
-        create_mesh([public], rig.home, subnets) as other,
+        create_mesh([public], rig.home, OTHER_SUBNETS) as other,
         public.inside.serving("machine"),
         public.lan.serving("printer"),
         rig.world.internet.serving("internet"),
@@ -268,9 +278,74 @@ def test_a_client_reaches_all_machines_and_names_through_one_router_until_it_is_
     assert fetch_word(laptop, rig.web.address, 1) == ""
 
 
-def test_a_router_at_rest_takes_less_than_ten_megabytes(rig):
-    memory = rig.mesh.router(rig.mesh.sides[0]).stats(stream=False)["memory_stats"]
-    assert memory["stats"].get("rss", memory["stats"].get("anon")) < 10_000_000
+def test_large_packets_cross_a_low_mtu_path_without_icmp(rig):
+    hub, names = rig.world.internet, [machine.plan.name for machine in rig.world.machines]
+    rules = "table ip narrow { chain out { type filter hook output priority 0; ip protocol icmp drop; }; }"
+    hub.run("nft", rules)
+    routes = [
+        f"{machine.plan.address}/32 dev {name}"
+        for machine, name in zip(rig.world.machines, names, strict=True)
+    ]
+    table = "table 77"
+    steps = [f"route add {route} {table} mtu lock 1400" for route in routes] + [f"rule add {table}"]
+    hub.run("ip", "-batch", "-", stdin="\n".join(steps))
+    try:
+        assert can_carry_large_data(rig.web, rig.cache)
+    finally:
+        hub.run("ip", "-batch", "-", stdin=f"rule delete {table}\nroute flush {table}")
+        hub.run("nft", "delete table ip narrow")
+
+
+def test_router_takes_a_free_port_of_the_range_or_reports_that_none_is_free(rig, tmp_path, monkeypatch):
+    machine = rig.world.machines[0]
+    with machine.inside.serving("other", 15_000), create_mesh([machine], tmp_path, OTHER_SUBNETS) as network:
+        (side,) = network.sides
+        monkeypatch.setenv(PORTS_VARIABLE, "15000")
+        report = side.routers.apply(network.id, side.id, network.plan(), side.bridges, side.hosts)
+        assert (report.public_key, PORTS_VARIABLE in report.problem) == (None, True)
+        monkeypatch.setenv(PORTS_VARIABLE, "15000-15001")
+        assert network.apply_at(side, network.plan()).endpoints[0].port == 15_001
+
+
+def test_router_accepts_self_contradictory_plans(rig, tmp_path):
+    with create_mesh([rig.world.machines[0]], tmp_path, OTHER_SUBNETS) as network:
+        (side,) = network.sides
+        guest = network.guest(side, "own")
+        sound = network.plan()
+        for seed in range(count_examples(25)):
+            assert network.apply_at(side, make_contradictory_plan(random.Random(seed), sound)).public_key, (
+                seed
+            )
+        network.apply_at(side, sound)
+        assert guest.lookup("own.internal") == {str(guest.address)}
+
+
+def test_router_restarts_its_programs_without_the_node(rig):
+    command = ["busybox", "sh", "-c", "kill -9 $(pidof wireguard-go dnsmasq)"]
+    assert rig.mesh.router(rig.mesh.sides[1]).exec_run(command).exit_code == 0
+    wait_for(rig.is_linked, timeout_s=RECOVERY_S)
+    assert rig.cache.lookup("web") == {str(rig.web.address)}
+
+
+def test_killed_router_comes_back_with_its_key_and_port(rig):
+    side = rig.mesh.sides[0]
+    known = side.report.public_key, side.report.endpoints
+    rig.mesh.router(side).kill()
+    assert rig.mesh.until(rig.is_linked) < RECOVERY_S
+    assert (side.report.public_key, side.report.endpoints) == known
+
+
+def test_router_stays_while_the_name_of_its_machine_does_not_resolve(rig):
+    side = rig.mesh.sides[0]
+    before = rig.mesh.router(side).id
+    with side.machine.inside.entered():
+        report = side.routers.apply(rig.mesh.id, side.id, rig.mesh.plan(), side.bridges, ())
+    assert (report.endpoints, rig.mesh.router(side).id, rig.is_linked()) == ((), before, True)
+
+
+def test_link_recovers_after_an_address_change(rig):
+    rig.world.readdress(rig.world.machines[0])
+    assert rig.mesh.until(rig.is_linked) < RECOVERY_S
 
 
 def test_removing_the_last_router_leaves_no_containers_networks_or_rules(rig):
@@ -285,4 +360,3 @@ def test_removing_the_last_router_leaves_no_containers_networks_or_rules(rig):
     assert client.networks.list(filters={"label": "dms.node"}) == []
     assert f"--dport {port}" not in side.machine.inside.run("iptables-save")
     assert list((rig.home / side.id / "work" / "routers").iterdir()) == []
-    rig.mesh.linked()

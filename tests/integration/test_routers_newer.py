@@ -13,7 +13,6 @@ from tests.launcher.newer.running import newer_engine
 from tests.support.multisite.subnet_members import SUBNET, MemberNode, exchange_names, link_members
 from tests.support.namespaces import Namespace
 from tests.support.require import require
-from tests.support.routers import create_mesh, fetch_word, is_echoed
 from workers.images import base
 from workers.network.names import routes
 
@@ -53,40 +52,22 @@ def machines() -> Iterator[list[SimpleNamespace]]:
         yield found
 
 
-def test_routers_join_newer_engines_and_come_back_after_a_kill(machines, tmp_path):
-    with create_mesh(machines, tmp_path, {"": "10.216.4.0/22", "back": "10.216.8.0/22"}) as network:
-        left, right = (network.guest(side, f"on-{side.id}", "", "back") for side in network.sides)
-        network.linked()
-        assert left.run("wget", "-qO-", "http://on-podman.internal:8080/") == "on-podman\n"
-        assert right.run("wget", "-qO-", "http://on-docker-28:8080/") == "on-docker-28\n"
-        assert is_echoed(left.inside, right.address, 65_000)
-        for side in network.sides:
-            network.router(side).kill()
-            assert network.until(lambda: fetch_word(left.inside, right.address, 0.5)) < 20
-    assert [side.machine.client.networks.list(filters={"label": "dms.node"}) for side in network.sides] == [
-        [],
-        [],
-    ]
-
-
 def test_containers_on_newer_engines_find_the_names_of_another_machine(machines, tmp_path, monkeypatch):
     monkeypatch.setattr(routes, "TABLES", Path("/proc/thread-self/net/fib_trie"))
     monkeypatch.setenv("DMS_PRIVATE_SUBNETS", str(SUBNET))
     nodes = [MemberNode(one, tmp_path / one.plan.name, "d" * 32) for one in machines]
-    for first, second in (nodes, nodes[::-1]):
-        older = first.serve("older")
-        plan = link_members(nodes, {"": SUBNET})
-        newer = second.serve("newer")
-        exchange_names(nodes, plan)
-        for node, asker in ((first, older), (second, newer)):
-            assert [node.page(asker, name) for name in ("older", "newer.internal")] == ["older", "newer"], (
-                node.id
-            )
-        first.docker.leave_network(first.deployment)
-        assert [first.page(older, name) for name in ("older", "newer")] == ["older", ""]
-        for node, asker in ((first, older), (second, newer)):
-            node.docker.remove(asker)
-            node.docker.keep_spare_network(wanted=False)
-            node.docker.remove_deployment(node.deployment)
-            assert node.containers() == []
+    second, first = nodes
+    older = first.serve("older")
+    plan = link_members(nodes, {"": SUBNET})
+    newer = second.serve("newer")
+    exchange_names(nodes, plan)
+    for node, asker in ((first, older), (second, newer)):
+        assert [node.page(asker, name) for name in ("older", "newer.internal")] == ["older", "newer"], node.id
+    first.docker.leave_network(first.deployment)
+    assert [first.page(older, name) for name in ("older", "newer")] == ["older", ""]
+    for node, asker in ((first, older), (second, newer)):
+        node.docker.remove(asker)
+        node.docker.keep_spare_network(wanted=False)
+        node.docker.remove_deployment(node.deployment)
+        assert node.containers() == []
     assert len({one.docker.check_availability().router for one in nodes} - {""}) == 2

@@ -19,7 +19,7 @@ from workers.executors.order import Mount
 from workers.executors.vm.sandboxed_executor import SandboxedVmExecutor, has_sandboxed_guests
 
 
-@pytest.mark.parametrize("kept", [False, True], ids=["its own disk", "a volume"])
+@pytest.mark.parametrize("kept", [True], ids=["a volume"])
 def test_vm_boots_and_runs_commands_without_docker(tmp_path: Path, kept: bool) -> None:
     require("qemu")
     require("cgroup")

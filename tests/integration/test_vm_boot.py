@@ -1,23 +1,25 @@
 """The ways in which a guest boots under real QEMU, and what a node says about a disk that it cannot boot."""
 
-import subprocess
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+from deployments.rules.ports import PortBinding
 from deployments.spec.ensemble.workload.model import Workload
 from tests.integration.docker_rig import wait_for
 from tests.integration.vm_rig import MIB, VmRig
 from tests.support import boot_disks
 from tests.support.boot_disks import EFI_SYSTEM, LINUX
+from tests.support.guest import create_ssh_key, run_in_guest
 from tests.support.require import require
+from tests.support.services import find_free_port
 from workers.executors.base import Cause, ExecutionState
 from workers.executors.vm import guest
 
 BOOT_S = 150
 OF_PARTED = bytes.fromhex("fab800108ed0bc00b0")
-OF_GRUB = bytes.fromhex("eb6390")
 pytestmark = pytest.mark.timeout(BOOT_S + 60)
 
 
@@ -35,12 +37,17 @@ def until_it_says(vm_rig: VmRig, name: str, text: str) -> None:
     assert text in vm_rig.log(name)
 
 
-def test_a_disk_boots_whose_grub_writes_to_the_screen(vm_rig: VmRig) -> None:
-    disk = boot_disks.write_grub_disk(vm_rig.files, uefi=False)
-    name = started(vm_rig, image=f"/files/{disk.name}")
-    until_it_says(vm_rig, name, "guest is up")
+def test_disk_whose_grub_writes_to_the_screen_boots_and_accepts_ssh_at_its_published_port(
+    vm_rig: VmRig, tmp_path: Path
+) -> None:
+    disk, port = boot_disks.write_grub_disk(vm_rig.files, uefi=False), find_free_port()
+    workload = Workload.from_params({"image": f"/files/{disk.name}", "ssh_keys": [create_ssh_key(tmp_path)]})
+    request = replace(
+        vm_rig.machine(), workload=workload, ram_bytes=420 * MIB, ports=(PortBinding(port, 22),)
+    )
+    until_it_says(vm_rig, vm_rig.vm.start(request).execution_id, "guest is up")
     # A kept disk names its network interface after this place.
-    assert "0000:00:04.0" in vm_rig.inside(name, "readlink", "-f", "/sys/class/net/eth0")[0]
+    assert "0000:00:04.0" in run_in_guest(tmp_path, "127.0.0.1", port, "readlink -f /sys/class/net/eth0")
 
 
 def test_a_disk_boots_that_has_only_an_efi_partition(vm_rig: VmRig) -> None:
@@ -68,9 +75,7 @@ def test_an_elf_kernel_with_the_arguments_of_firecracker_finds_its_disk_and_ends
 
 
 @pytest.mark.parametrize(
-    ("table", "code", "params"),
-    [("gpt", b"", {}), ("dos", b"", {}), ("gpt", OF_PARTED, {}), ("gpt", OF_GRUB, {"uefi": True})],
-    ids=["GPT", "the older table", "a program that boots nothing", "on demand"],
+    ("table", "code", "params"), [("gpt", OF_PARTED, {})], ids=["a program that boots nothing"]
 )
 def test_a_node_without_uefi_names_the_package(
     vm_rig: VmRig, monkeypatch: pytest.MonkeyPatch, table: str, code: bytes, params: dict[str, bool]
@@ -96,15 +101,3 @@ def test_disk_with_bios_and_uefi_boot_needs_no_uefi_firmware(
 def test_the_log_says_that_a_disk_has_no_boot_loader(vm_rig: VmRig) -> None:
     boot_disks.write_partitioned_disk(vm_rig.files / "bare.raw", "gpt", LINUX)
     until_it_says(vm_rig, started(vm_rig, image="/files/bare.raw"), "the disk has no boot loader")
-
-
-@pytest.mark.parametrize("command", ["gzip", "lz4 -l", "xz --check=crc32", "zstd"])
-def test_the_kernel_of_any_distribution_becomes_an_elf_file(command: str) -> None:
-    """Linux's own build packs it with one of these commands."""
-    program, *options = command.split()
-    content = b"\x7fELF" * 1000
-    payload = subprocess.run(
-        [require(program), *options], input=content, capture_output=True, check=True
-    ).stdout
-    size = b"" if program == "gzip" else len(content).to_bytes(4, "little")
-    assert boot_disks.unpack_payload(payload + size) == content

@@ -81,7 +81,6 @@ GROUPS = {
             # Tests build their guests from these.
             "qemu-ga": "qemu-guest-agent",
             "/boot/vmlinuz-*": "linux-image-cloud-amd64",
-            "syslinux": "syslinux",
             "/usr/lib/grub/i386-pc/boot.img": "grub-pc-bin",
             "/usr/lib/grub/x86_64-efi/linux.mod": "grub-efi-amd64-bin",
             "/usr/share/OVMF/OVMF_CODE_4M.fd": "ovmf",

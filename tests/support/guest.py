@@ -8,13 +8,8 @@ import lzma
 import shutil
 import subprocess
 from pathlib import Path
-from typing import Any
 
-import yaml
-
-from tests.support.require import ROOT, has, require
-from tests.support.services import wait_for
-from tests.support.site import Site
+from tests.support.require import has, require
 from workers.images.base_files import list_shared_libraries
 
 # Each module after those that it needs.
@@ -112,64 +107,6 @@ def write_guest_files(folder: Path) -> Path:
     shutil.rmtree(root)
     folder.chmod(0o755)  # QEMU is nobody
     return folder
-
-
-def write_bootable_disk(folder: Path) -> Path:
-    """Write `disk.qcow2`, which starts the files of `write_guest_files` with its own boot loader; return it."""
-    syslinux = require("syslinux")
-    (folder / "syslinux.cfg").write_text(
-        "DEFAULT guest\nLABEL guest\nKERNEL vmlinuz\nINITRD initrd\nAPPEND console=ttyS0\n"
-    )
-    raw, disk = folder / "system.raw", folder / "disk.qcow2"
-    with raw.open("wb") as file:
-        file.truncate(48 << 20)
-    for command in (
-        ["mformat", "-i", raw, "-T", str(48 << 11), "-h", "64", "-s", "32", "::"],
-        ["mcopy", "-i", raw, *(folder / name for name in ("vmlinuz", "initrd", "syslinux.cfg")), "::"],
-        [syslinux, "--install", raw],
-        ["qemu-img", "convert", "-f", "raw", "-O", "qcow2", raw, disk],
-    ):
-        subprocess.run(command, check=True, capture_output=True)
-    raw.unlink()
-    return disk
-
-
-def write_example(folder: Path, ssh: int, page: int) -> Path:
-    """Write the example with less of everything, other ports, and a container that reads the guest's page."""
-    tree = yaml.safe_load((ROOT / "examples/vm.yaml").read_text())
-    server = tree["allocations"]["server"]
-    server["resources"] = {"cpu": {"cores": 0.5}, "ram": {"size": "320MiB"}, "disk": {"size": "80MiB"}}
-    server["healthcheck"] = {"type": "http", "endpoint": "/", "port": 80, "interval": "2s"}
-    execution = {"type": "docker", "image": "dms.local/base:1"}
-    execution["cmd"] = ["wget", "-q", "-O", "-", "http://server.internal/"]
-    tree["allocations"]["client"] = {
-        "type": "task",
-        "executor": "docker",
-        "resources": {"cpu": {"cores": 0.05}, "ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}},
-        "depends_on": ["server"],
-        "execution": execution,
-    }
-    node = tree["nodes"]["node1"]
-    node["allocations"].append("client")
-    for port, public in zip(node["ports"], (ssh, page), strict=True):
-        port["public"] = public
-    file = folder / "vm.yaml"
-    file.write_text(yaml.safe_dump(tree))
-    return file
-
-
-def read_client_output(site: Site, deployment: str) -> str:
-    """Return what the container of `write_example` has printed. A deployment is Running before its tasks have ended."""
-
-    def ended() -> dict[str, Any] | None:
-        client = {row["name"]: row for row in site.json("show", deployment)["allocations"]}["node1.client"]
-        return None if client["exit_code"] is None else client
-
-    client = wait_for(ended, timeout_s=60, what="the end of the client", every_s=0.5)
-    assert client["exit_code"] == 0, client
-    return wait_for(
-        lambda: site.cli("logs", deployment, "client").stdout, what="the client's log", every_s=0.5
-    )
 
 
 def create_ssh_key(folder: Path) -> str:

@@ -275,7 +275,6 @@ CHECKS: dict[str, Callable[[], str]] = {
     "guest_kernel": _guest_kernel,
     "guest_agent": _program("qemu-ga", package="qemu-guest-agent"),
     "dropbear": _program("dropbear", package="dropbear-bin"),
-    "syslinux": _program("syslinux", package="syslinux"),
     "grub_bios": _file("/usr/lib/grub/i386-pc", package="grub-pc-bin"),
     "grub_uefi": _file("/usr/lib/grub/x86_64-efi", package="grub-efi-amd64-bin"),
     "ovmf": _file("/usr/share/OVMF", package="ovmf"),

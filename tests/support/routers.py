@@ -36,6 +36,7 @@ from workers.network.router.routers import Routers
 
 IMAGE = "dms.local/base:1"
 WAIT_S = 40
+STREAM_BYTES = 5_000_000
 
 
 def get_namespace(container: Container) -> Namespace:
@@ -93,6 +94,30 @@ class Guest:
     def lookup(self, name: str) -> set[str]:
         """Return the addresses of a name."""
         return set(re.findall(r"^Address: ([0-9.]+)$", self.run("nslookup", "-type=a", name), re.MULTILINE))
+
+
+def _send_stream(sender: Guest, receiver: Guest) -> int:
+    """Send some megabytes by TCP, and return how many bytes have arrived."""
+    with receiver.inside.entered():
+        listener = socket.create_server(("", 0))
+    with listener, sender.inside.entered():
+        sending = socket.create_connection((str(receiver.address), listener.getsockname()[1]), 20)
+        receiving, _ = listener.accept()
+    receiving.settimeout(20)
+    with sending, receiving, receiving.makefile("rb") as stream, ThreadPoolExecutor() as pool:
+        pool.submit(sending.sendall, bytes(STREAM_BYTES))
+        return len(stream.read(STREAM_BYTES))
+
+
+def can_carry_large_data(left: Guest, right: Guest) -> bool:
+    """Say whether large datagrams and a long stream pass between two guests, in both directions."""
+    pairs = ((left, right), (right, left))
+    datagrams = [
+        is_echoed(sender.inside, receiver.address, size)
+        for sender, receiver in pairs
+        for size in (1_400, 65_000)
+    ]
+    return all(datagrams) and all(_send_stream(*pair) == STREAM_BYTES for pair in pairs)
 
 
 @dataclass
