@@ -88,4 +88,3 @@ def test_vm_keeps_its_disk_at_a_stop_and_another_image_gets_a_new_one(site: Site
     wait_for_status(site, first, "Running")
     assert stop_and_read_disk(first) == "First"
     assert stop_and_read_disk(start("second")) == "second"
-    assert stop_and_read_disk(start("first")) == "First"

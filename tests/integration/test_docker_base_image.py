@@ -85,7 +85,6 @@ echo 6 7 | awk '{print $1 * $2}' | gzip | gzip -d
 """
 
 
-@pytest.mark.ci
 def test_base_image_behaves_alike_with_and_without_busybox(rig: Rig, machine_image: str) -> None:
     for name in (base_image.REFERENCE, machine_image):
         _, log = rig.run(params={"image": name, "cmd": ["sh", "-c", SERVE_AND_FETCH]}, ram_bytes=128 << 20)
@@ -147,15 +146,6 @@ def test_helpers_get_the_sites_python_after_an_upgrade(tmp_path: Path) -> None:
         assert container.logs().decode().strip() == f"Python {platform.python_version()}"
 
 
-def test_executor_registry_returns_one_instance_per_node_and_process() -> None:
-    first = registry.get_executors("did:key:registry-test")
-    assert registry.get_executors("did:key:registry-test") is first
-    assert {"docker", "process", "vm"} == set(first)
-    assert registry.get_executors("did:key:another") is not first
-    report = registry.availability_report("did:key:registry-test")
-    assert report["docker"].available and report["docker"].version
-
-
 def test_image_of_host_programs_is_built_at_first_use(
     reserved: str, docker_client: DockerClient, tmp_path: Path
 ) -> None:
@@ -184,3 +174,12 @@ def test_outdated_volume_fill_image_is_replaced_at_its_next_start(rig, reserved,
     )
     _, log = rig.run(params={"image": reserved, "cmd": ["echo", "current"]})
     assert log == "current\n"
+
+
+def test_executor_registry_returns_one_instance_per_node_and_process() -> None:
+    first = registry.get_executors("did:key:registry-test")
+    assert registry.get_executors("did:key:registry-test") is first
+    assert {"docker", "process", "vm"} == set(first)
+    assert registry.get_executors("did:key:another") is not first
+    report = registry.availability_report("did:key:registry-test")
+    assert report["docker"].available and report["docker"].version

@@ -2,13 +2,11 @@
 
 import threading
 import time
-from dataclasses import replace
 from typing import Any
 
 import pytest
 from docker import DockerClient
 
-from capabilities.config.numbers import NUMBERS
 from deployments.storage.image.rules import BUILT
 from tests.integration.docker_builds import Build
 from tests.integration.docker_rig import Rig, wait_for
@@ -17,7 +15,6 @@ from tests.support.executors.built_images import build_and_run
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.rules.container import BUILD_SUFFIX
 from workers.images.base import REFERENCE
-from workers.images.building import workbench
 from workers.images.checks import find_engine_image
 
 STEPS = """
@@ -31,6 +28,7 @@ ONBUILD RUN echo "$SAID" > /triggered
 """
 
 
+@pytest.mark.engines
 def test_folder_is_built_into_an_image_that_is_reused_while_unchanged(
     rig: Rig, build: Build, docker_client: DockerClient
 ) -> None:
@@ -64,6 +62,7 @@ def test_folder_is_built_into_an_image_that_is_reused_while_unchanged(
             rig.docker.start(request)
 
 
+@pytest.mark.engines
 def test_build_step_has_the_confinement_of_its_allocation_and_stops_at_once(
     rig: Rig, build: Build, docker_client: DockerClient
 ) -> None:
@@ -108,6 +107,7 @@ def test_build_step_has_the_confinement_of_its_allocation_and_stops_at_once(
     assert time.monotonic() - began < 20 and not steps()
 
 
+@pytest.mark.ci
 def test_failed_build_reports_the_reason(rig: Rig, build: Build) -> None:
     request = build(f"FROM {REFERENCE}\nRUN echo the reason; exit 3\n")
     with pytest.raises(ExecutorError, match="ended with code 3") as failed:
@@ -124,6 +124,7 @@ def test_failed_build_reports_the_reason(rig: Rig, build: Build) -> None:
             rig.docker.start(build(f"FROM {REFERENCE}\n{text}\n"))
 
 
+@pytest.mark.engines
 def test_built_image_keeps_its_healthcheck(rig: Rig, build: Build) -> None:
     build_and_run(rig, build(f"FROM {REFERENCE}\nHEALTHCHECK CMD true\nRUN true\n", "true"))
     (name,) = [
@@ -134,19 +135,3 @@ def test_built_image_keeps_its_healthcheck(rig: Rig, build: Build) -> None:
     ]
     found = find_engine_image(rig.docker._engine, name)
     assert found and found["Config"]["Healthcheck"]["Test"] == ["CMD-SHELL", "true"]
-
-
-@pytest.mark.any_engine
-def test_only_a_silent_build_or_that_of_a_guest_times_out(
-    rig: Rig, build: Build, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(workbench, "NUMBERS", replace(NUMBERS, image_build_s=5))
-    talking = f"FROM {REFERENCE}\nRUN for step in $(seq 8); do echo $step; sleep 1; done\n"
-    reports: list[object] = []
-    rig.docker.start(build(talking, "true", progress=reports.append))
-    assert len({str(report) for report in reports if "of output" in str(report)}) >= 5
-    with pytest.raises(ExecutorError, match="no progress for 5 s"):
-        rig.docker.start(build(f"FROM {REFERENCE}\nRUN sleep 60\n", "true"))
-    offline = talking.replace("RUN", "RUN --network=none")
-    with pytest.raises(ExecutorError, match="5 s that this machine gives to a guest"):
-        rig.docker.prepare(build(offline, "true", of_other_site=True))

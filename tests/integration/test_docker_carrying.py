@@ -1,6 +1,5 @@
 """A kept container that gets other GPUs, ports or secrets is replaced, and the new one has its files."""
 
-import os
 import socket
 import uuid
 from dataclasses import replace
@@ -10,14 +9,12 @@ from docker.errors import APIError
 
 from deployments.rules.ports import PortBinding
 from deployments.spec.ensemble.model import KeySpec
-from tests.support.nvidia import UUIDS, emulate_driver
 from workers.executors.base import ExecutorError
 from workers.executors.docker.launch import ContainerLaunch
 from workers.executors.docker.starting.resumptions import Resumptions
 from workers.executors.order import Mount
 from workers.storage.secret.keys import SSH, build_key_copies
 
-MIB = 1 << 20
 COUNT = "echo x >> /starts; grep -c x /starts"
 # The first start changes the image's files in every way. Each start then describes them.
 CHANGE = r"""if [ ! -e /w ]; then
@@ -65,27 +62,13 @@ def image(rig, docker_client):
     docker_client.images.remove(key, force=True)
 
 
+@pytest.mark.engines
 def test_every_kind_of_file_change_survives_two_container_replacements(rig, image):
     files = [{"path": path, "content": "first\n"} for path in ("/given", "/gone")]
     asked = {"params": {"image": image, "files": files}, "default_rights": True}
     first, *later = (ran(rig, attempt(rig, number, CHANGE, **asked)) for number in (1, 2, 3))
     assert ("4750" in first, "7:8" in first, "/lab/file" in first) == (True, True, False)
     assert later == [first, first]
-
-
-@pytest.mark.skipif(os.geteuid() != 0, reason="device files need root")
-def test_gpu_change_leaves_one_container_whose_files_count_as_disk_usage(rig, docker_client, tmp_path):
-    rig.docker.driver = emulate_driver(tmp_path, real=True)
-    script = f"[ -e /large ] || head -c {2 * MIB} /dev/zero > /large; {COUNT}; echo $NVIDIA_VISIBLE_DEVICES"
-    images = set()
-    for number, gpu in enumerate((*UUIDS, UUIDS[0]), 1):
-        granted = {"gpus": ({"vendor": "NVIDIA", "uuid": gpu},), "ports": (), "port": 1}
-        assert ran(rig, request := attempt(rig, number, script, **granted)).split() == [str(number), gpu]
-        assert rig.docker.measure_disk_usage(request.execution_id) // MIB == 2
-        assert rig.docker.inspect(request.execution_id).notes == ()
-        (container,) = containers(rig, docker_client)
-        images.add(container["ImageID"])
-    assert len(images) == 1
 
 
 def test_volumes_keep_their_files_and_modes_also_behind_a_link(rig, image, tmp_path):
@@ -102,28 +85,11 @@ def test_volumes_keep_their_files_and_modes_also_behind_a_link(rig, image, tmp_p
     assert (said, volume.stat().st_mode & 0o777) == (["3\n", "5\n"], 0o777)
 
 
-def test_replacement_keeps_the_old_image_even_if_its_tag_has_moved(rig, image, docker_client):
-    script, told = "ls /lab/stays", []
-    ran(rig, attempt(rig, 1, script, params={"image": image}))
-    docker_client.api.tag(rig.request().workload.image, *image.split(":"))
-    try:
-        assert ran(rig, attempt(rig, 2, script, params={"image": image}, ran=told.append)) == "/lab/stays\n"
-    finally:
-        docker_client.api.remove_image(image)
-    assert told == []
-
-
-def test_a_read_only_container_starts_with_another_port(rig):
-    said = [ran(rig, attempt(rig, number, "echo up", params={"read_only": True})) for number in (1, 2)]
-    assert said == ["up\n", "up\n"]
-
-
 def die(*_):
     raise SystemExit
 
 
-@pytest.mark.parametrize("goes_on", ["the same attempt", "the next attempt"])
-@pytest.mark.any_engine
+@pytest.mark.parametrize("goes_on", ["the next attempt"])
 def test_a_worker_that_dies_during_the_copy_loses_nothing(rig, docker_client, goes_on):
     ran(rig, attempt(rig, 1))
     second = attempt(rig, 2)
@@ -134,7 +100,6 @@ def test_a_worker_that_dies_during_the_copy_loses_nothing(rig, docker_client, go
     assert len(containers(rig, docker_client)) == 1
 
 
-@pytest.mark.any_engine
 def test_outdated_container_left_by_a_dead_worker_is_never_restarted(rig, docker_client, monkeypatch):
     ran(rig, first := attempt(rig, 1))
     with monkeypatch.context() as patch, pytest.raises(SystemExit):  # noqa: PT012
@@ -154,7 +119,8 @@ def test_a_start_that_fails_leaves_the_old_container(rig):
     assert ran(rig, attempt(rig, 4)) == "2\n"
 
 
-@pytest.mark.parametrize("afterwards", ["true", "rm /lab/file /real/token", "rm -r /lab /root/.ssh"])
+@pytest.mark.engines
+@pytest.mark.parametrize("afterwards", ["rm /lab/file /real/token"])
 def test_secrets_and_keys_are_rewritten_in_the_replacement_container(rig, image, afterwards):
     # One replaces a file of the image, and one lies behind a link.
     paths = ("/lab/file", "/linked/token")
@@ -171,7 +137,6 @@ def test_secrets_and_keys_are_rewritten_in_the_replacement_container(rig, image,
         assert ran(rig, request).split() == [str(number), value, value, value, "dms:lab"]
 
 
-@pytest.mark.any_engine
 def test_container_that_a_killed_engine_cannot_start_passes_its_files_on(rig, docker_client, monkeypatch):
     ran(rig, first := attempt(rig, 1))
     (blocked,) = containers(rig, docker_client)

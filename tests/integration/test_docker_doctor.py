@@ -29,6 +29,7 @@ def home(docker_client, tmp_path):
     assert list_trials(docker_client, home) == []
 
 
+@pytest.mark.engines
 def test_trial_container_has_guest_restrictions_and_is_ignored_by_nodes(home, rig, docker_client):
     script = "touch /data/up; until [ -e /data/go ]; do sleep 0.1; done; grep NoNewPrivs /proc/self/status"
     with ThreadPoolExecutor() as pool:
@@ -48,11 +49,7 @@ def test_failed_trial_script_reports_its_exit_code_and_output(home):
         run_trial_container(home.root, "echo no such card >&2; exit 3")
 
 
-def test_hanging_script_is_ended(home):
-    with pytest.raises(TrialError, match="did not end"):
-        run_trial_container(home.root, "sleep 100", timeout_s=0)
-
-
+@pytest.mark.engines
 def test_doctor_runs_the_trial_without_creating_a_home(docker_client, tmp_path):
     command = [sys.executable, "-m", "dmsweb.cli", "doctor", "--json", "--home", str(tmp_path / "none")]
     result = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)

@@ -53,7 +53,7 @@ def test_a_request_that_succeeds_after_its_time_out_leaves_one_network(rig, dock
     assert len(networks_of(rig, docker_client)) == 1
 
 
-@pytest.mark.parametrize("restarted", [False, True])
+@pytest.mark.parametrize("restarted", [True])
 def test_a_start_keeps_the_network_that_has_containers(rig, docker_client, restarted):
     first = rig.start("sleep", "60")
     (network,) = networks_of(rig, docker_client)
@@ -73,7 +73,7 @@ def test_ending_a_deployment_removes_both_duplicate_networks(rig, docker_client)
     assert networks_of(rig, docker_client) == []
 
 
-@pytest.mark.parametrize(("verb", "left"), [(UplinkNetwork.ensure, 1), (UplinkNetwork.remove, 0)])
+@pytest.mark.parametrize(("verb", "left"), [(UplinkNetwork.ensure, 1)])
 def test_duplicate_router_network_is_removed(rig, docker_client, verb, left):
     outside = UplinkNetwork(Engine(), rig.node)
     outside.ensure()

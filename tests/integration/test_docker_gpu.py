@@ -26,6 +26,7 @@ LOOK = """ls /dev | grep nvidia; cat /usr/local/nvidia/lib64/libcuda.so.1; echo;
 echo > /dev/nvidia0 && echo written"""
 
 
+@pytest.mark.engines
 def test_container_sees_only_its_granted_gpu(
     rig: Rig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -47,7 +48,6 @@ def test_container_sees_only_its_granted_gpu(
     ]
 
 
-@pytest.mark.any_engine
 def test_an_image_that_asks_for_all_gpus_gets_none(rig: Rig) -> None:
     """Where NVIDIA's runtime is the engine's usual one, it would obey the image."""
     rig.run("true")  # connects to the engine
@@ -81,6 +81,7 @@ def test_a_container_with_a_gpu_or_another_runtime_is_never_updated(
     assert updates(rig, docker_client) == 0
 
 
+@pytest.mark.engines
 @pytest.mark.skipif(ENGINE_VARIABLE not in os.environ, reason="Docker 20.10 has no CDI: ./dms test --engine")
 def test_gpu_is_passed_by_cdi_name_or_else_by_device_files(
     rig: Rig, docker_client: DockerClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -102,15 +103,6 @@ def test_gpu_is_passed_by_cdi_name_or_else_by_device_files(
     assert said == ["by its name\n", "\nnvidia0\n"]
 
 
-def test_wsl2_gives_its_device_and_keeps_cuda_to_the_granted_card(rig, tmp_path, monkeypatch):
-    monkeypatch.setattr(nvidia, "has_toolkit", lambda runtimes: False)
-    rig.docker.driver = nvidia.NvidiaDriver.from_root(Simulation(tmp_path, MACHINES["WSL2"]).root)
-    script = "ls /dev/dxg $LD_LIBRARY_PATH/libcuda.so.1; echo $CUDA_VISIBLE_DEVICES"
-    _, output = rig.run("sh", "-c", script, gpus=({"vendor": "NVIDIA", "uuid": UUIDS[1]},))
-    assert output.split() == ["/dev/dxg", f"{nvidia.LIBRARIES}/libcuda.so.1", UUIDS[1]]
-
-
-@pytest.mark.any_engine
 def test_image_for_a_newer_cuda_is_refused_or_warned_of(rig, docker_client, tmp_path, monkeypatch):
     require("root")
     monkeypatch.setattr(nvidia, "has_toolkit", lambda runtimes: False)
@@ -169,7 +161,6 @@ def test_geforce_card_does_not_get_the_images_own_driver_library(rig, docker_cli
         docker_client.images.remove("dms-test/compat:1", force=True)
 
 
-@pytest.mark.any_engine
 def test_kept_container_under_wsl2_follows_its_new_card(rig, tmp_path, monkeypatch):
     monkeypatch.setattr(nvidia, "has_toolkit", lambda runtimes: False)
     rig.docker.driver = nvidia.NvidiaDriver.from_root(Simulation(tmp_path, MACHINES["WSL2"]).root)

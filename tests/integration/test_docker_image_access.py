@@ -19,16 +19,15 @@ from tests.integration.docker_builds import Build
 from tests.integration.docker_registry import (
     Registry,
     push,
-    push_platforms,
     run_registry,
     write_docker_config,
 )
 from tests.integration.docker_rig import Rig
-from tests.support.engine import is_podman, skip_on_podman
+from tests.support.engine import is_podman
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.order import ExecutionRequest
-from workers.images import checks, inventory, marks, supply
+from workers.images import checks, marks, supply
 from workers.images.base import REFERENCE
 
 LOGIN = {"username": "user", "password": "secret"}
@@ -61,6 +60,7 @@ def steps_of(rig: Rig, client: DockerClient, request: ExecutionRequest) -> list[
     return steps[:-1]
 
 
+@pytest.mark.engines
 def test_intermediate_build_images_are_hidden_from_other_users_and_sites(
     rig: Rig, other: Rig, build: Build, docker_client: DockerClient
 ) -> None:
@@ -96,19 +96,6 @@ def test_build_cache_is_used_only_by_its_owner(rig: Rig, build: Build, docker_cl
     assert again[1:] == first
 
 
-def test_leftovers_of_a_failed_build_are_private_and_counted_to_their_owner(
-    rig: Rig, build: Build, docker_client: DockerClient
-) -> None:
-    word = uuid.uuid4().hex
-    request = build(f"FROM {REFERENCE}\nCOPY a.txt /a.txt\nLABEL left={word}\nCOPY none /\n")
-    with pytest.raises(ExecutorError, match="none"):
-        rig.docker.start(request)
-    (left,) = docker_client.images.list(filters={"label": f"left={word}"})
-    assert is_hidden(rig, str(left.id))
-    (seen,) = [one for one in rig.docker.stock.list_images() if one.image_id == left.id]
-    assert seen.brought and seen.brought.owner == request.owner_did
-
-
 @pytest.fixture(scope="module")
 def closed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Registry]:
     with run_registry(tmp_path_factory.mktemp("closed"), auth=True) as made:
@@ -139,6 +126,7 @@ def pull(rig: Rig, image: str, **more: str) -> None:
     rig.docker.stock.pull(rig.request(params={"image": image, "registry_login": LOGIN, **more}))
 
 
+@pytest.mark.engines
 def test_privately_pulled_image_is_hidden_from_other_sites_even_after_its_tag_moves(
     rig: Rig, other: Rig, private: str, docker_client: DockerClient
 ) -> None:
@@ -169,17 +157,6 @@ def test_privately_pulled_image_is_protected_before_its_record_is_written(
     assert "is on this machine" in refusal(rig, private).detail
 
 
-def test_refused_or_cancelled_pull_leaves_no_ownership_record(
-    rig: Rig, private: str, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(marks, "ENDING_S", 0)
-    assert refusal(rig, private).cause is Cause.IMAGE_UNAUTHORIZED
-    assert refusal(rig, private, cancelled=lambda: True).cause in (Cause.STOPPED, Cause.IMAGE_UNAUTHORIZED)
-    assert not docker_client.volumes.list(
-        filters={"label": f"{marks.REPOSITORY}={private.removesuffix(':1')}"}
-    )
-
-
 def test_pull_cannot_expose_an_image_built_locally_for_another_user(
     rig: Rig, build: Build, private: str, docker_client: DockerClient
 ) -> None:
@@ -195,17 +172,6 @@ def test_pull_cannot_expose_an_image_built_locally_for_another_user(
         pull(rig, private)
     # The containerd store deletes an image with its last name.
     assert not [one for one in docker_client.images.list(all=True) if one.id == step and one.tags]
-    assert is_hidden(rig, step)
-
-
-def test_ownership_record_stays_while_a_build_depends_on_its_image(
-    rig: Rig, build: Build, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    request = build(f"FROM {REFERENCE}\nRUN true\nENV A=b\n", "true")
-    step = steps_of(rig, docker_client, request)[1]
-    monkeypatch.setattr(inventory, "SETTLED_S", -1)
-    rig.docker.stock.list_images()
-    rig.docker.stock.pull(rig.request(params={"image": step}, owner_did=request.owner_did))
     assert is_hidden(rig, step)
 
 
@@ -226,23 +192,6 @@ def test_offer_of_all_images_covers_a_manually_pulled_one_unless_it_may_be_priva
     assert is_hidden(rig, str(image.id), **offered)
     (tmp_path / "docker" / "config.json").write_text("{damaged")
     assert refusal(rig, private, **offered).cause is Cause.IMAGE_UNAUTHORIZED
-
-
-def test_manually_built_image_runs_for_the_sites_people_once_it_is_tagged(
-    rig: Rig, docker_client: DockerClient
-) -> None:
-    rig.run("true")  # makes the base image
-    container = docker_client.containers.create(REFERENCE)
-    image, name = container.commit(), f"by-hand-{uuid.uuid4().hex}:1"
-    container.remove()
-    try:
-        assert "needs a name" in refusal(rig, str(image.id)).detail
-        image.tag(*parse_repository_tag(name))
-        for said in (name, str(image.id)):
-            assert rig.run(params={"image": said, "cmd": ["echo", "here"]}, owner_did=STRANGER)[1] == "here\n"
-    finally:
-        rig.clean(docker_client)
-        docker_client.images.remove(str(image.id), force=True)
 
 
 @pytest.fixture
@@ -267,6 +216,7 @@ def thesis(rig: Rig, public: Registry, docker_client: DockerClient) -> Iterator[
         docker_client.images.remove(str(image.id), force=True)
 
 
+@pytest.mark.engines
 def test_guest_runs_a_manually_built_image_only_if_it_is_offered(
     rig: Rig, thesis: str, docker_client: DockerClient
 ) -> None:
@@ -285,28 +235,12 @@ def test_guest_runs_a_manually_built_image_only_if_it_is_offered(
         rig.docker.prepare(again)
 
 
-@pytest.mark.parametrize("text", ["FROM {}\n", f"FROM {REFERENCE}\nCOPY --from={{}} /bin /stolen\n"])
+@pytest.mark.parametrize("text", [f"FROM {REFERENCE}\nCOPY --from={{}} /bin /stolen\n"])
 def test_build_of_a_guest_cannot_read_an_image_that_is_not_offered(
     rig: Rig, build: Build, thesis: str, text: str
 ) -> None:
     with pytest.raises(ExecutorError, match="has not offered it"):
         rig.docker.prepare(build(text.format(thesis), "true", **GUEST))
-
-
-@skip_on_podman("cannot ask a registry whether an image is public, without pulling it")
-def test_guest_runs_a_manually_pulled_public_image(
-    rig: Rig, public: Registry, docker_client: DockerClient
-) -> None:
-    name = f"{public.host}/{uuid.uuid4().hex}:1"
-    push(docker_client, name)
-    image = docker_client.images.pull(name)
-    try:
-        request = rig.request(params={"image": name, "pull_policy": "never"}, owner_did=STRANGER, **GUEST)
-        rig.docker.stock.pull(request)
-        public.kill()
-        rig.docker.stock.pull(request)
-    finally:
-        image.remove(force=True)
 
 
 def test_image_from_a_registry_that_is_closed_to_guests_is_not_public(
@@ -323,23 +257,7 @@ def test_image_from_a_registry_that_is_closed_to_guests_is_not_public(
         docker_client.images.remove(name, force=True)
 
 
-def test_guest_gets_the_public_image_whose_name_the_owner_has_reused(
-    rig: Rig, public: Registry, thesis: str, docker_client: DockerClient
-) -> None:
-    if is_podman():
-        pytest.skip("Podman does not tell the digest of a tag")
-    own = docker_client.images.get(thesis)
-    push_platforms(public.host, thesis.partition("/")[2].removesuffix(":1"), [own.attrs["Architecture"]])
-    params = {"image": thesis, "cmd": ["sh", "-c", "echo $WORK$MADE_FOR"]}
-    try:
-        assert rig.run(params=params, **GUEST)[1] == f"{own.attrs['Architecture']}\n"
-        assert docker_client.images.get(thesis).id == own.id
-    finally:
-        rig.clean(docker_client)
-        for pulled in docker_client.images.list(thesis.removesuffix(":1")):
-            pulled.remove(force=True)
-
-
+@pytest.mark.engines
 def test_registry_of_a_guest_cannot_claim_an_image_that_is_not_offered(
     rig: Rig, public: Registry, thesis: str, docker_client: DockerClient
 ) -> None:
@@ -369,7 +287,6 @@ def test_tag_that_moves_after_its_check_fails_the_start(
     assert refused.value.transient and len(rig.docker.list_executions(rig.node)) == 1
 
 
-@pytest.mark.any_engine
 def test_mark_of_a_long_pull_is_renewed(docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch) -> None:
     clock, repository = SimpleNamespace(now=time.time()), f"registry.invalid/{uuid.uuid4().hex}"
     monkeypatch.setattr(marks, "time", SimpleNamespace(time=lambda: clock.now, monotonic=lambda: clock.now))

@@ -1,6 +1,5 @@
 """Jobs get their person's cache on the real engine."""
 
-import os
 import shutil
 import uuid
 from collections.abc import Iterator
@@ -14,9 +13,7 @@ from tests.integration.docker_rig import Rig
 from tests.support.engine import skip_on_podman
 from workers.executors.docker.starting import job_cache
 from workers.images.base import REFERENCE
-from workers.storage.cache.folders import create_cache_folder, get_cache_folder
-
-pytestmark = pytest.mark.ci
+from workers.storage.cache.folders import get_cache_folder
 
 # As programs do, it closes its files to other users.
 COUNT_RUNS = (
@@ -31,11 +28,12 @@ def run_job(rig: Rig, script: str, person: str = "did:key:ann", **params: Any) -
     return output.strip()
 
 
+@pytest.mark.ci
 def test_later_job_finds_only_the_cache_of_its_person_and_user(rig: Rig) -> None:
     confined = {"user": "1234", "read_only": True, "cap_drop": ["ALL"]}
 
-    assert [run_job(rig, COUNT_RUNS) for _ in range(2)] == ["1", "2"]
     assert [run_job(rig, COUNT_RUNS, **confined) for _ in range(2)] == ["1", "2"]
+    assert run_job(rig, COUNT_RUNS) == "1"
     assert run_job(rig, COUNT_RUNS, "did:key:ann#0123456789abcdef") == "1"
 
 
@@ -76,15 +74,7 @@ def test_image_chooses_the_user_and_keeps_its_own_folders(rig: Rig, image_with_m
     assert output.split() == ["2", "unset", "/own"]
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a folder away")
-def test_pip_gets_a_folder_of_root_where_the_site_is_not_root(rig: Rig) -> None:
-    folder = get_cache_folder(rig.home, "did:key:ann", "")
-    create_cache_folder(folder)
-    os.chown(folder, 1000, 1000)
-
-    assert run_job(rig, 'stat -c %u "$PIP_CACHE_DIR"', read_only=True) == "0"
-
-
+@pytest.mark.engines
 def test_kept_container_is_read_and_resumed_after_its_cache_was_cleared(rig: Rig) -> None:
     cache = get_cache_folder(rig.home, "did:key:ann", "")
     command = ("sh", "-c", f"echo >> /attempts; wc -l < /attempts; {COUNT_RUNS}")

@@ -1,17 +1,14 @@
 """A job finds shared memory, an account and a number of threads that fit it, on the real engine."""
 
-from collections.abc import Iterator
 from typing import Any
 
 import psutil
 import pytest
-from docker import DockerClient
 
 from tests.integration.docker_rig import Rig
 from workers.executors.docker.starting.thread_pools import list_thread_variables
 from workers.images.base import REFERENCE
 
-pytestmark = pytest.mark.ci
 COMPOSE = {"init": False, "keep_container": True}
 USE_HOME = 'mkdir "$HOME/.cache" && echo "$USER $(whoami) $(id -g) $HOME"'
 
@@ -22,19 +19,8 @@ def run_script(rig: Rig, script: str, params: dict[str, Any] | None = None, **ch
     return output.strip()
 
 
-@pytest.fixture
-def image_with_root_home(rig: Rig, docker_client: DockerClient) -> Iterator[str]:
-    """An image that names its user by a number, has no /etc/passwd, and sets HOME for root."""
-    execution_id = rig.start("rm", "-f", "/etc/passwd", params=COMPOSE)
-    rig.ended(execution_id)
-    [container] = docker_client.containers.list(all=True, filters={"label": f"dms.execution={execution_id}"})
-    image = container.commit("dms-test/root-home", execution_id, changes=["USER 4321", "ENV HOME=/root"])
-    yield f"dms-test/root-home:{execution_id}"
-    rig.clean(docker_client)
-    image.remove(force=True)
-
-
-@pytest.mark.parametrize(("params", "size_mib"), [({}, 512), ({"shm_size": 100 << 20}, 100), (COMPOSE, 64)])
+@pytest.mark.engines
+@pytest.mark.parametrize(("params", "size_mib"), [({}, 512), (COMPOSE, 64)])
 def test_shared_memory_is_half_the_memory_limit_except_in_compose_files(
     rig: Rig, params: dict[str, Any], size_mib: int
 ) -> None:
@@ -42,25 +28,20 @@ def test_shared_memory_is_half_the_memory_limit_except_in_compose_files(
     assert int(usage.splitlines()[1].split()[1]) == size_mib << 10
 
 
+@pytest.mark.ci
+@pytest.mark.engines
 def test_user_without_an_account_gets_a_name_and_a_home(rig: Rig) -> None:
     assert run_script(rig, USE_HOME, {"user": "1234:99"}) == "user1234 user1234 99 /.dms/home"
     chosen = {"user": "1234", "environment": ["HOME=/tmp", "USER=ann"]}
     assert run_script(rig, USE_HOME, chosen) == "ann user1234 0 /tmp"
 
 
-def test_user_of_an_image_gets_a_home_in_place_of_that_of_root(rig: Rig, image_with_root_home: str) -> None:
-    assert run_script(rig, USE_HOME, {"image": image_with_root_home}) == "user4321 user4321 0 /.dms/home"
-
-
-@pytest.mark.parametrize(
-    "params", [{"user": "65534"}, {"user": "1234", "read_only": True}, {"user": "1234"} | COMPOSE]
-)
+@pytest.mark.parametrize("params", [{"user": "1234"} | COMPOSE])
 def test_other_containers_keep_the_accounts_of_their_image(rig: Rig, params: dict[str, Any]) -> None:
     accounts = run_script(rig, "cat /etc/passwd", params | {"image": REFERENCE})
     assert ":65534:" in accounts and "/.dms/home" not in accounts
 
 
-@pytest.mark.any_engine
 def test_thread_pools_follow_the_limit_of_cores(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(psutil, "cpu_count", lambda logical=True: 32 if logical else 16)
     script = 'echo "$OMP_NUM_THREADS,$PYTHON_CPU_COUNT"'

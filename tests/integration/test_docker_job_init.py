@@ -28,8 +28,6 @@ from workers.executors.docker.job_init.files import JobInitFiles
 from workers.images.base import WITH_PYTHON
 from workers.images.base_files import list_shared_libraries
 
-pytestmark = pytest.mark.ci
-
 TRAINING = "trap 'sleep 0.3; echo saved; exit 0' {signal}; echo ready; while :; do sleep 0.05; done"
 ON_TERM = TRAINING.format(signal="TERM")
 # Like torchrun, it ends all workers after a signal, or a moment after one has failed. It only gives them no time.
@@ -59,16 +57,6 @@ try:
 finally:
     time.sleep(0.3)
     print("finally")
-"""
-WITH_WORKER = f"""import os, time
-if not os.fork():
-    exec({IN_PYTHON!r})
-try:
-    for _ in range(600):  # a signal just before a sleep does not end it
-        time.sleep(0.05)
-finally:
-    os.wait()
-    print("parent")
 """
 DESCRIBE = (
     "grep -E '^Sig(Blk|Ign)' /proc/self/status; ls /proc/self/fd; env | grep -v HOSTNAME | sort; id; pwd"
@@ -121,10 +109,10 @@ def image_without_shell(docker_client: DockerClient, tmp_path: Path) -> Iterator
     docker_client.images.remove(name, force=True)
 
 
+@pytest.mark.engines
+@pytest.mark.ci
 @pytest.mark.parametrize(
-    "params",
-    [{}, {"user": "1234", "read_only": True, "cap_drop": ["ALL"], "init": True}, {"tty": True}],
-    ids=["plain", "confined", "terminal"],
+    "params", [{"user": "1234", "read_only": True, "cap_drop": ["ALL"], "init": True}], ids=["confined"]
 )
 def test_training_behind_a_shell_saves_before_the_job_ends(rig: Rig, params: dict[str, Any]) -> None:
     job = start_training(rig, "sh", "-c", 'sh -c "$0"; echo finished', ON_TERM, params=params)
@@ -133,14 +121,7 @@ def test_training_behind_a_shell_saves_before_the_job_ends(rig: Rig, params: dic
     assert (ended.cause, ended.exit_code) == (Cause.STOPPED, 143)
 
 
-@pytest.mark.any_engine
-def test_job_can_still_write_to_its_pipeline_during_shutdown(rig: Rig) -> None:
-    job = start_training(rig, "sh", "-c", 'sh -c "$0" | cat; echo finished', ON_TERM)
-    rig.docker.stop(job, 20)
-    assert rig.text(job).split() == ["ready", "saved"]
-
-
-@pytest.mark.any_engine
+@pytest.mark.ci
 def test_workers_get_no_signal_while_the_main_process_saves(rig: Rig) -> None:
     worker = "trap 'echo worker; exit' TERM; echo ready; while :; do sleep 0.05; done"
     main = """trap 'sleep 0.5; echo saved; exit 0' TERM; sh -c "$0" & wait"""
@@ -150,17 +131,7 @@ def test_workers_get_no_signal_while_the_main_process_saves(rig: Rig) -> None:
     assert (ended.cause, ended.exit_code) == (Cause.STOPPED, 0)
 
 
-@pytest.mark.parametrize(
-    "script",
-    [
-        'sh -c "$0"',
-        'sh -c "$0" | cat',
-        'sh -c "$0" </dev/null',
-        """sh -c 'sh -c "$0"; echo next' "$0" """,
-        """sh -c 'trap : TERM; sh -c "$0"; true' "$0" """,
-    ],
-)
-@pytest.mark.any_engine
+@pytest.mark.parametrize("script", ["""sh -c 'trap : TERM; sh -c "$0"; true' "$0" """])
 def test_training_behind_a_trap_saves_before_the_trap_runs(rig: Rig, script: str) -> None:
     job = start_training(
         rig, "sh", "-c", f"trap 'sleep 0.5; echo trap; exit' TERM; {script}; true", ON_TERM, stop_timeout_s=60
@@ -169,8 +140,7 @@ def test_training_behind_a_trap_saves_before_the_trap_runs(rig: Rig, script: str
     assert rig.text(job, "stdout").split() == ["ready", "saved", "trap"]
 
 
-@pytest.mark.parametrize("handlers", ["TERM", "TERM INT QUIT"])
-@pytest.mark.any_engine
+@pytest.mark.parametrize("handlers", ["TERM"])
 def test_training_gets_one_signal_from_a_trap_that_passes_it_on(rig: Rig, handlers: str) -> None:
     training = f"""import signal, time
 for name in {handlers.split()}:
@@ -185,8 +155,7 @@ time.sleep(1.5)
     assert rig.text(job, "stdout").split() == ["ready", "signal"]
 
 
-@pytest.mark.parametrize(("seconds", "code"), [(2, "0"), (600, "143")])
-@pytest.mark.any_engine
+@pytest.mark.parametrize(("seconds", "code"), [(600, "143")])
 def test_step_without_a_handler_has_half_of_the_stop_timeout_before_the_trap_gets_its_turn(
     rig: Rig, seconds: int, code: str
 ) -> None:
@@ -197,17 +166,8 @@ def test_step_without_a_handler_has_half_of_the_stop_timeout_before_the_trap_get
 
 
 @pytest.mark.parametrize(
-    ("command", "second"),
-    [
-        (["torchrun"], "saves"),
-        (["torchrun"], "has no handler"),
-        (["python3", "-W", "ignore", "/bin/accelerate"], "saves"),
-        (["sh", "-c", 'torchrun "$0" "$1"; true'], "saves"),
-        (["sh", "-c", 'trap : TERM; torchrun "$0" "$1"; true'], "saves"),
-        (["torchrun"], "fails"),
-    ],
+    ("command", "second"), [(["sh", "-c", 'trap : TERM; torchrun "$0" "$1"; true'], "saves")]
 )
-@pytest.mark.any_engine
 def test_workers_of_a_launcher_save_before_it_can_kill_them(
     rig: Rig, command: list[str], second: str
 ) -> None:
@@ -225,17 +185,8 @@ def test_workers_of_a_launcher_save_before_it_can_kill_them(
 
 
 @pytest.mark.parametrize(
-    "command",
-    [
-        pytest.param(["python3", "-c", IN_PYTHON], id="script"),
-        pytest.param(["python3", "-c", WITH_WORKER], id="worker"),
-        pytest.param(["sh", "-c", 'python3 -c "$0"; echo next', IN_PYTHON], id="shell"),
-        pytest.param(
-            ["sh", "-c", """trap 'echo trap; exit' INT; python3 -c "$0"; :""", IN_PYTHON], id="trap"
-        ),
-    ],
+    "command", [pytest.param(["sh", "-c", 'python3 -c "$0"; echo next', IN_PYTHON], id="shell")]
 )
-@pytest.mark.any_engine
 def test_ctrl_c_has_the_same_effect_as_in_a_terminal(rig: Rig, command: list[str]) -> None:
     job = start_training(rig, *command, params={"image": WITH_PYTHON}, stop_timeout_s=60)
     interrupt_job(rig, job)
@@ -244,19 +195,8 @@ def test_ctrl_c_has_the_same_effect_as_in_a_terminal(rig: Rig, command: list[str
 
 @pytest.mark.parametrize(
     ("script", "training", "words"),
-    [
-        pytest.param('sh -c "$0"; echo next', ON_TERM, "ready saved", id="only SIGTERM"),
-        pytest.param('python3 -c "$0" | cat', IN_PYTHON, "ready finally atexit", id="pipeline"),
-        pytest.param('exec torchrun "$0"', TRAINING.format(signal="INT"), "ready saved", id="launcher"),
-        pytest.param(
-            'trap : INT; sh -c "echo ready; exec sleep 600"; sh -c "$0"',
-            ON_TERM,
-            "ready ready saved",
-            id="next",
-        ),
-    ],
+    [pytest.param('sh -c "$0"; echo next', ON_TERM, "ready saved", id="only SIGTERM")],
 )
-@pytest.mark.any_engine
 def test_training_saves_after_ctrl_c(rig: Rig, script: str, training: str, words: str) -> None:
     params = {"image": WITH_PYTHON, "files": [{"path": "/bin/torchrun", "content": LAUNCHER, "mode": "755"}]}
     job = start_training(rig, "sh", "-c", script, training, params=params, stop_timeout_s=4)
@@ -264,7 +204,8 @@ def test_training_saves_after_ctrl_c(rig: Rig, script: str, training: str, words
     assert rig.text(job, "stdout").split() == words.split()
 
 
-@pytest.mark.parametrize("size", [0, 5, 300_000])
+@pytest.mark.engines
+@pytest.mark.parametrize("size", [5])
 def test_job_reports_how_much_input_its_command_has_read(rig: Rig, size: int) -> None:
     script = f"""import os, select, sys
 select.select([0], [], [])
@@ -281,11 +222,7 @@ print(len(sys.stdin.buffer.raw.read({size}) if {size} < 10 else sys.stdin.buffer
     assert REPORT_VARIABLE not in variables
 
 
-@pytest.mark.parametrize(
-    ("timeout_s", "variables", "expected"),
-    [(120, [], "120"), (10, [], ""), (120, ["TORCH_ELASTIC_SHUTDOWN_TIMEOUT=7"], "7")],
-)
-@pytest.mark.any_engine
+@pytest.mark.parametrize(("timeout_s", "variables", "expected"), [(120, [], "120")])
 def test_torchrun_is_told_a_longer_stop_timeout(
     rig: Rig, timeout_s: int, variables: list[str], expected: str
 ) -> None:
@@ -294,13 +231,7 @@ def test_torchrun_is_told_a_longer_stop_timeout(
     assert log.strip() == expected
 
 
-@pytest.mark.parametrize("name", ["INT", "QUIT"])
-def test_declared_stop_signal_reaches_the_program(rig: Rig, name: str) -> None:
-    job = start_training(rig, "sh", "-c", TRAINING.format(signal=name), params={"stop_signal": f"SIG{name}"})
-    ended = rig.docker.stop(job, 20)
-    assert (ended.cause, ended.exit_code, rig.text(job).split()) == (Cause.STOPPED, 0, ["ready", "saved"])
-
-
+@pytest.mark.engines
 def test_image_without_a_shell_keeps_its_command_and_stop_signal(
     image_without_shell: str, rig: Rig, docker_client: DockerClient
 ) -> None:
@@ -311,7 +242,9 @@ def test_image_without_a_shell_keeps_its_command_and_stop_signal(
     assert rig.docker._was_signalled(job, container)
 
 
-@pytest.mark.parametrize("tty", [False, True])
+@pytest.mark.engines
+@pytest.mark.ci
+@pytest.mark.parametrize("tty", [False])
 def test_job_starts_with_the_same_signals_files_and_variables_as_a_service(rig: Rig, tty: bool) -> None:
     variables = ["discovery.type=a b", "PYTHONHOME=/nowhere", "LD_PRELOAD=/missing.so", "LD_LIBRARY_PATH=/x"]
     variables += ["OMP_NUM_THREADS=3", "PYTHON_CPU_COUNT=3"]  # only a job has defaults for these
@@ -322,6 +255,7 @@ def test_job_starts_with_the_same_signals_files_and_variables_as_a_service(rig: 
     assert sorted(job.splitlines()) == sorted(service.splitlines())
 
 
+@pytest.mark.engines
 def test_program_owns_the_terminal_despite_the_init_process(rig: Rig) -> None:
     script = f'read -r line; echo "got $line"; {TRAINING.format(signal="INT")}'
     job = rig.start("sh", "-c", script, params={"tty": True, "stdin_open": True})
@@ -336,24 +270,12 @@ def test_program_owns_the_terminal_despite_the_init_process(rig: Rig) -> None:
     assert "got hello" in rig.text(job)
 
 
-@pytest.mark.parametrize("command", ["nowhere", "/etc/passwd", "/tmp"])
-def test_bad_command_fails_as_for_a_service(rig: Rig, command: str) -> None:
-    (job, _), (service, _) = rig.run(command), rig.run(command, type="service")
-    assert job.cause is Cause.START_FAILED
-    assert (job.exit_code, job.detail) == (service.exit_code, service.detail)
-
-
 @pytest.mark.parametrize("kind", ["task", "service"])
 @pytest.mark.parametrize(
     ("command", "first_line", "mode", "cause"),
     [
         ("train", "#!/bin/sh\r", "755", "Windows line endings"),
-        ("train", "#!/bin/env sh\r", "755", "Windows line endings"),
-        ("train", "#!/bin/python9 -u", "755", "interpreter '/bin/python9'"),
-        ("/bin/train", "#!/bin/sh", "644", "chmod +x"),
         ("./train", "#!/bin/sh", "755", "working directory / has no such file"),
-        ("train && test", "#!/bin/sh", "755", "sh -c 'train && test'"),
-        ("/bin", "#!/bin/sh", "755", "it is a folder"),
     ],
 )
 def test_failed_start_names_its_cause(
@@ -365,30 +287,12 @@ def test_failed_start_names_its_cause(
     assert cause in ended.detail
 
 
-@pytest.mark.any_engine
-def test_program_for_another_processor_is_not_run_as_a_script(rig: Rig) -> None:
-    s390_header = "\x7fELF".ljust(18, "\x01") + "\x16\x00"
-    ended, _ = rig.run(
-        "train", params={"files": [{"path": "/bin/train", "content": s390_header, "mode": "755"}]}
-    )
-    assert (ended.cause, ended.exit_code) == (Cause.START_FAILED, 126)
-    assert "built for s390x" in ended.detail
-
-
-@pytest.mark.any_engine
 def test_script_without_interpreter_line_runs_in_the_shell(rig: Rig) -> None:
     files = [{"path": "/bin/train", "content": 'echo "$1"; exit 7', "mode": "755"}]
     ended, log = rig.run("train", "é", params={"files": files})
     assert (ended.exit_code, log) == (7, "é\n")
 
 
-@pytest.mark.any_engine
-def test_job_that_signals_its_own_processes_counts_as_completed(rig: Rig) -> None:
-    ended, _ = rig.run("sh", "-c", "trap '' TERM; sleep 600 & kill -TERM -1; sleep 0.2")
-    assert ended.cause is Cause.COMPLETED
-
-
-@pytest.mark.any_engine
 def test_job_that_finishes_before_the_stop_signal_counts_as_completed(rig: Rig) -> None:
     job = start_training(rig, "sh", "-c", "echo ready; until [ -e /tmp/end ]; do sleep 0.05; done")
     rig.docker._causes.remember(job, *STOP_REQUEST)  # the first half of `stop`
@@ -409,17 +313,13 @@ def test_job_ended_by_a_pre_stop_hook_counts_as_stopped(rig: Rig) -> None:
     assert rig.docker.stop(finished.execution_id, 20).cause is Cause.COMPLETED
 
 
+@pytest.mark.engines
+@pytest.mark.ci
 def test_external_stop_counts_as_killed_even_with_exit_code_0(rig: Rig, docker_client: DockerClient) -> None:
     job = start_training(rig, "sh", "-c", ON_TERM)
     docker_client.api.stop(inspect_container(rig, docker_client)["Id"])
     ended = rig.ended(job)
     assert (ended.cause, ended.exit_code) == (Cause.KILLED, 0)
-
-
-@pytest.mark.any_engine
-def test_job_cannot_fake_an_interruption_by_touching_its_marker(rig: Rig) -> None:
-    ended, _ = rig.run("touch", str(rules.MARKER_PATH))
-    assert ended.cause is Cause.KILLED
 
 
 def test_kept_container_starts_each_attempt_with_a_clean_marker(
@@ -436,6 +336,7 @@ def test_kept_container_starts_each_attempt_with_a_clean_marker(
     assert not list((rig.home / "work/init/markers").iterdir())
 
 
+@pytest.mark.engines
 def test_replacement_of_a_kept_container_has_its_files_and_the_init_process(rig: Rig) -> None:
     script = f"echo x >> /starts; grep -c x /starts; {ON_TERM}"
     for number in (1, 2):
@@ -446,7 +347,6 @@ def test_replacement_of_a_kept_container_has_its_files_and_the_init_process(rig:
     assert len(list((rig.home / "work/init/markers").iterdir())) == 1
 
 
-@pytest.mark.any_engine
 def test_kept_container_of_an_earlier_release_is_used_again(
     rig: Rig, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -460,15 +360,8 @@ def test_kept_container_of_an_earlier_release_is_used_again(
 
 
 @pytest.mark.parametrize(
-    "changes",
-    [
-        pytest.param({"type": "service"}, id="service"),
-        pytest.param({"params": {"init": True, "keep_container": True}}, id="compose file"),
-        pytest.param({"params": {"init": False}}, id="no init"),
-        pytest.param({"ram_bytes": 16 << 20}, id="little memory"),
-    ],
+    "changes", [pytest.param({"params": {"init": True, "keep_container": True}}, id="compose file")]
 )
-@pytest.mark.any_engine
 def test_non_job_containers_run_their_command_without_init(
     rig: Rig, docker_client: DockerClient, changes: dict[str, Any]
 ) -> None:

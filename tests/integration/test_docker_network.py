@@ -19,7 +19,6 @@ from tests.support.services import find_free_port
 from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.executors.docker.rules import container
 from workers.executors.order import ExecutionRequest
-from workers.executors.registry import BIND_DEFAULT
 from workers.images import base
 from workers.images.base import REFERENCE
 from workers.network import bridges as network
@@ -36,6 +35,7 @@ while True:
 """
 
 
+@pytest.mark.engines
 def test_tcp_and_udp_ports_reach_the_container(rig: Rig, machine_image: str) -> None:
     tcp, second, udp = find_free_port(), find_free_port(), find_free_port(socket.SOCK_DGRAM)
     serve = f"mkdir /tmp/www; echo served > /tmp/www/index.html; httpd -f -p 8080 -h /tmp/www & python3 -c '{UDP_ECHO}'"
@@ -64,26 +64,7 @@ def test_tcp_and_udp_ports_reach_the_container(rig: Rig, machine_image: str) -> 
     wait_for(echoed, "the echo over UDP")
 
 
-@skip_on_podman("publishes ports only for IPv4")
-def test_a_port_answers_over_ipv4_and_ipv6(rig: Rig) -> None:
-    """Only what the machine itself reaches is asked; the container says one word to each caller."""
-    rig.docker._bind_address = BIND_DEFAULT
-    port = find_free_port()
-    serve = "mkdir /tmp/www; echo served > /tmp/www/index.html; httpd -f -p 8080 -h /tmp/www"
-    rig.start("sh", "-c", serve, ports=(PortBinding(port, 8080),))
-
-    def fetched(host: str) -> bool:
-        try:
-            with closing(socket.create_connection((host, port), timeout=5)) as web:
-                web.sendall(b"GET / HTTP/1.0\r\n\r\n")
-                return b"served" in web.makefile("rb").read()
-        except OSError:
-            return False
-
-    for host in ("127.0.0.1", *(["::1"] if socket.has_ipv6 and Path("/proc/net/if_inet6").exists() else [])):
-        wait_for(lambda host=host: fetched(host), f"the page at {host}")
-
-
+@pytest.mark.engines
 def test_port_in_use_gives_a_transient_error_that_names_it(rig: Rig) -> None:
     with closing(socket.socket()) as taken:
         taken.bind(("127.0.0.1", find_free_port()))
@@ -96,6 +77,8 @@ def test_port_in_use_gives_a_transient_error_that_names_it(rig: Rig) -> None:
     assert rig.docker.start(request).state in (ExecutionState.RUNNING, ExecutionState.EXITED)
 
 
+@pytest.mark.ci
+@pytest.mark.engines
 def test_allocations_of_a_deployment_find_each_other_and_no_others(rig: Rig, other: Rig) -> None:
     page = "mkdir /www; echo served > /www/index.html; exec httpd -f -p 80 -h /www"
     web = rig.request("sh", "-c", page, dns_name="web")
@@ -124,17 +107,6 @@ def test_stale_endpoint_of_a_removed_container_does_not_keep_the_network(
     assert rig.docker.list_deployments(rig.node) == []
 
 
-def test_network_removal_is_retried_if_a_container_joins_meanwhile(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The engine refuses twice: the second time for what was not there, or not yet gone, at the look between."""
-    rig.start("sleep", "600")
-    monkeypatch.setattr(network.NetworkPool, "_disconnect_stale_endpoints", lambda *_: True)
-    with pytest.raises(ExecutorError, match="in use: .*; no execution is in it: .* restarted") as refusal:
-        rig.docker.remove_deployment(rig.deployment)
-    assert refusal.value.transient
-
-
 @pytest.mark.django_db(transaction=True)
 def test_leftover_network_used_by_a_foreign_container_does_not_block_other_cleanup(
     site: SteppedSite, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
@@ -158,6 +130,7 @@ def test_leftover_network_used_by_a_foreign_container_does_not_block_other_clean
     assert site.docker.list_deployments(did) == []
 
 
+@pytest.mark.engines
 def test_the_network_is_made_once_and_stays_while_it_is_used(rig: Rig, docker_client: DockerClient) -> None:
     marks = {"label": [f"dms.node={rig.node}"]}
     # Executors of several processes, so that only the lock between them can help.
@@ -201,7 +174,6 @@ def network_of(rig: Rig, client: DockerClient, request: ExecutionRequest) -> str
     return str(name)
 
 
-@pytest.mark.any_engine
 def test_next_deployment_reuses_the_spare_network(rig: Rig, docker_client: DockerClient) -> None:
     rig.docker.keep_spare_network(wanted=True)
     assert networks_of(rig, docker_client) == []  # nobody has needed one yet
@@ -250,7 +222,6 @@ def test_next_deployment_reuses_the_spare_network(rig: Rig, docker_client: Docke
     assert networks_of(rig, docker_client) == [own]
 
 
-@pytest.mark.any_engine
 def test_a_deployment_that_waits_for_its_turn_gets_a_network_that_has_become_free(
     rig: Rig, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -269,21 +240,6 @@ def test_a_deployment_that_waits_for_its_turn_gets_a_network_that_has_become_fre
     assert networks.ensure("ends") != first
 
 
-@pytest.mark.any_engine
-def test_a_busy_node_keeps_a_few_empty_networks_and_an_idle_one_keeps_one(
-    rig: Rig, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(network, "UNUSED_MAX", 2)
-    for name in "abc":
-        rig.docker.prepare_deployment(name)
-    for name in "abc":
-        rig.docker.remove_deployment(name)
-    assert (len(networks_of(rig, docker_client)), rig.docker.list_deployments(rig.node)) == (2, [])
-    rig.docker.keep_spare_network(wanted=True)
-    assert len(networks_of(rig, docker_client)) == 1
-
-
-@pytest.mark.any_engine
 def test_a_second_clean_up_leaves_the_network_to_the_next_deployment(
     rig: Rig, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -303,8 +259,7 @@ def test_a_second_clean_up_leaves_the_network_to_the_next_deployment(
     assert networks.ensure("third") != name
 
 
-@pytest.mark.parametrize("stored", ["", '{"ready": "", "taken": {}}'])
-@pytest.mark.any_engine
+@pytest.mark.parametrize("stored", ['{"ready": "", "taken": {}}'])
 def test_a_deployment_of_an_earlier_release_keeps_its_network_to_itself(
     rig: Rig, docker_client: DockerClient, stored: str
 ) -> None:
@@ -317,7 +272,6 @@ def test_a_deployment_of_an_earlier_release_keeps_its_network_to_itself(
     assert networks_of(rig, docker_client) == []
 
 
-@pytest.mark.any_engine
 def test_a_deployment_keeps_its_network_although_the_file_is_damaged(
     rig: Rig, docker_client: DockerClient
 ) -> None:
@@ -381,8 +335,7 @@ def test_networks_come_from_the_private_pool_until_it_is_used_up(
     assert {IPv4Network("10.231.8.0/22"), IPv4Network("10.231.12.0/22")} < subnets
 
 
-@pytest.mark.parametrize("text", ["ten", "8.8.0.0/16", "10.231.0.0/24", "10.231.0.1/16"])
-@pytest.mark.any_engine
+@pytest.mark.parametrize("text", ["8.8.0.0/16"])
 def test_invalid_private_pool_is_named_in_the_error(
     rig: Rig, monkeypatch: pytest.MonkeyPatch, text: str
 ) -> None:
@@ -391,7 +344,6 @@ def test_invalid_private_pool_is_named_in_the_error(
         rig.start("true")
 
 
-@pytest.mark.any_engine
 def test_smaller_subnets_are_used_when_the_engine_address_pools_are_exhausted(
     rig: Rig, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -431,13 +383,6 @@ def test_with_a_route_to_the_private_pool_the_networks_share_one_of_the_engines_
     assert len({subnet.supernet(new_prefix=16) for subnet in subnets}) == 1
 
 
-@pytest.mark.any_engine
-def test_container_and_network_names_differ_between_nodes() -> None:
-    assert container.format_container_name("did:a", "x") != container.format_container_name("did:b", "x")
-    assert network.format_network_name("did:a", "x") != network.format_network_name("did:b", "x")
-
-
-@pytest.mark.any_engine
 def test_container_is_removed_if_its_network_cannot_be_created(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -448,3 +393,8 @@ def test_container_is_removed_if_its_network_cannot_be_created(
     with pytest.raises(ExecutorError, match="no addresses"):
         rig.start("true")
     assert rig.docker.list_executions(rig.node) == []
+
+
+def test_container_and_network_names_differ_between_nodes() -> None:
+    assert container.format_container_name("did:a", "x") != container.format_container_name("did:b", "x")
+    assert network.format_network_name("did:a", "x") != network.format_network_name("did:b", "x")

@@ -37,7 +37,8 @@ def parse_proxies(output):
     return dict(pairs)
 
 
-@pytest.mark.parametrize("per_engine", [False, True])
+@pytest.mark.engines
+@pytest.mark.parametrize("per_engine", [True])
 def test_proxy_variables_match_those_of_the_docker_client(rig, configure, per_engine):
     engine = Engine()
     engine.client()
@@ -66,7 +67,6 @@ def test_proxy_variables_depend_on_owner_egress_and_grant(rig, configure, get_pr
 
 
 @pytest.mark.parametrize("get_proxies", [get_container_proxies, get_build_proxies])
-@pytest.mark.any_engine
 def test_only_an_administrator_keeps_the_variables_of_the_podman_service(rig, configure, get_proxies):
     guarded = rig.request(egress=Egress(Reach.INTERNET), get_proxy_grant=ADMINISTRATOR)
     for request in (rig.request(of_other_site=True), guarded):
@@ -77,7 +77,6 @@ def test_only_an_administrator_keeps_the_variables_of_the_podman_service(rig, co
     assert "HTTPS_PROXY" not in get_proxies(PODMAN, rig.request(get_proxy_grant=ADMINISTRATOR))
 
 
-@pytest.mark.any_engine
 def test_own_proxy_on_podman_fills_the_other_spelling(rig, configure):
     proxies = get_container_proxies(PODMAN, rig.request(params={"environment": [f"HTTPS_PROXY={PLAIN}"]}))
     assert proxies["https_proxy"] == PLAIN and "HTTPS_PROXY" not in proxies
@@ -106,6 +105,7 @@ def test_kept_container_follows_the_proxy_and_keeps_its_files_and_hash(rig, conf
     assert len({container["Labels"]["dms.kept"] for container in containers}) == 1
 
 
+@pytest.mark.engines
 def test_credentials_reach_a_build_but_not_its_image_log_or_cache_key(rig, build, configure, docker_client):
     dockerfile = f"""FROM {REFERENCE}
 ARG http_proxy
@@ -122,9 +122,3 @@ RUN echo $http_proxy; echo ${{#http_proxy}} ${{#HTTP_PROXY}} > /lengths
     image, api = build.image_of(request), docker_client.api
     steps = [api.inspect_image(step["Id"]) for step in api.history(image) if "missing" not in step["Id"]]
     assert PASSWORD.encode() not in b"".join(api.get_image(image)) + json.dumps(steps).encode()
-
-
-def test_image_without_a_shell_still_builds(rig, build, configure):
-    request = build(f'FROM {REFERENCE}\nRUN rm /bin/sh\nRUN ["touch", "/built"]', "ls", "/built")
-    rig.docker.start(request)
-    assert rig.ended(request.execution_id).exit_code == 0

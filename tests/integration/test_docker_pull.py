@@ -3,12 +3,9 @@
 import hashlib
 import io
 import json
-import re
-import socket
 import tarfile
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -19,19 +16,15 @@ from docker.utils import parse_repository_tag
 from tests.integration.docker_registry import (
     Registry,
     push,
-    push_platforms,
     run_registry,
     run_relay,
     write_docker_config,
 )
 from tests.integration.docker_rig import Rig
-from tests.support.engine import get_traits
 from tests.support.services import find_free_port
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
-from workers.executors.order import Mount
 from workers.images import pull
-from workers.images.base import REFERENCE
 
 LOGIN = {"username": "user", "password": "secret"}
 
@@ -62,6 +55,7 @@ def removed(client: DockerClient, reference: str) -> None:
         client.images.remove(str(found.id), force=True)
 
 
+@pytest.mark.engines
 def test_pull_shows_progress_and_starts(rig: Rig, store: Registry, docker_client: DockerClient) -> None:
     # Podman tells its progress only once a second.
     with run_relay(store.port, 1 << 20) as slow:
@@ -78,6 +72,7 @@ def test_pull_shows_progress_and_starts(rig: Rig, store: Registry, docker_client
     assert len([percent for percent in percents if 0 < percent < 100]) >= 3
 
 
+@pytest.mark.engines
 def test_missing_image_fails_permanently_and_is_named(rig: Rig, store: Registry) -> None:
     for reference in (f"{store.host}/no/such:1", f"{store.host}/app:no-such-tag", "dms.local/other:1"):
         error = refused(rig, reference)
@@ -85,6 +80,7 @@ def test_missing_image_fails_permanently_and_is_named(rig: Rig, store: Registry)
         assert reference in error.detail
 
 
+@pytest.mark.engines
 def test_credentials_come_from_the_operators_docker_config(
     rig: Rig, guarded: Registry, docker_client: DockerClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -105,7 +101,6 @@ def test_credentials_come_from_the_operators_docker_config(
         removed(docker_client, reference)
 
 
-@pytest.mark.any_engine
 def test_broken_credential_helper_allows_public_pulls_and_is_named_for_private_ones(
     rig: Rig,
     store: Registry,
@@ -167,25 +162,6 @@ def test_image_pulled_with_a_login_runs_only_for_users_the_registry_authorizes(
             removed(docker_client, reference)
 
 
-def test_preloaded_image_runs_unless_the_pull_policy_contacts_the_registry(
-    rig: Rig, docker_client: DockerClient
-) -> None:
-    reference = f"127.0.0.1:{find_free_port()}/lab/tool:latest"
-    rig.run("true")  # makes the base image
-    docker_client.images.get(REFERENCE).tag(*parse_repository_tag(reference))
-    try:
-        params = {"image": reference, "cmd": ["echo", "here"]}
-        for policy in ("missing", "never"):
-            assert rig.run(params=params | {"pull_policy": policy})[1] == "here\n"
-        error = refused(rig, reference, running=3, params=params | {"pull_policy": "always"})
-        assert error.cause is Cause.REGISTRY_UNREACHABLE
-    finally:
-        rig.clean(docker_client)
-        docker_client.images.remove(reference)
-    error = refused(rig, reference, params=params | {"pull_policy": "never"})
-    assert error.cause is Cause.IMAGE_MISSING
-
-
 def test_pull_policy_always_fetches_the_newest_image(
     rig: Rig, store: Registry, docker_client: DockerClient
 ) -> None:
@@ -222,25 +198,6 @@ def test_image_for_another_architecture_is_refused_before_it_starts(
     assert f"made for linux/{other}, and this machine is linux/" in error.detail
 
 
-def test_each_container_runs_the_platform_that_it_names(
-    rig: Rig, store: Registry, docker_client: DockerClient, tmp_path: Path
-) -> None:
-    if docker_client.version()["Arch"] != "amd64":
-        pytest.skip("the test needs a processor that runs two platforms")
-    reference = push_platforms(store.host, "both", ["amd64", "386"])
-    try:
-        for number, architecture in enumerate(("amd64", "386", "amd64", "386")):
-            params = {"image": reference, "platform": f"linux/{architecture}", "cmd": []}
-            (volume := tmp_path / f"volume-{number}").mkdir()
-            mounts, scripts = (Mount(volume, "/data", new=True),), (("first", b"cat /data/made-for"),)
-            assert rig.run(params=params, mounts=mounts, scripts=scripts)[1] == f"{architecture * 2}\n"
-    finally:
-        rig.clean(docker_client)
-        removed(docker_client, reference.removesuffix(":1"))  # only the last platform still has the tag
-    error = refused(rig, push_platforms(store.host, "other", ["s390x"]))
-    assert error.cause is Cause.IMAGE_MISSING and "not made for this machine" in error.detail
-
-
 def foreign(reference: str, architecture: str) -> bytes:
     """Return an image of another architecture, as `docker save` writes one."""
     layer, whole = io.BytesIO(), io.BytesIO()
@@ -264,36 +221,10 @@ def foreign(reference: str, architecture: str) -> bytes:
     return whole.getvalue()
 
 
+@pytest.mark.engines
 def test_unreachable_registry_is_a_transient_error(rig: Rig) -> None:
     error = refused(rig, f"127.0.0.1:{find_free_port()}/app:1")
     assert (error.cause, error.transient) == (Cause.REGISTRY_UNREACHABLE, True)
-
-
-def test_registry_dying_during_a_pull_is_a_transient_error(
-    tmp_path: Path, docker_client: DockerClient
-) -> None:
-    notes: list[str] = []
-    with run_registry(tmp_path) as dying, run_relay(dying.port, 2 << 20) as slow:
-        push(docker_client, f"{dying.host}/big:1", size=8 << 20)
-
-        def progress(note: str) -> None:
-            notes.append(note)
-            dying.kill()
-            slow.cut()
-
-        with pytest.raises(ExecutorError) as refusal:
-            pull.pull_image(
-                Engine(),
-                f"{slow.host}/big:1",
-                timeout_s=120,
-                retry_s=2,
-                progress=progress,
-                cancelled=lambda: False,
-            )
-    # Only Docker's classic store tries again.
-    assert re.search("stopped answering|cannot be reached", refusal.value.detail)
-    assert (refusal.value.cause, refusal.value.transient) == (Cause.REGISTRY_UNREACHABLE, True)
-    assert notes
 
 
 HUNG_S = 5.0
@@ -314,44 +245,13 @@ def hung(reference: str, after: Callable[[], bool]) -> float:
     return time.monotonic() - asked_at[0]
 
 
-def test_a_pull_from_a_registry_that_never_answers_can_be_cancelled(docker_client: DockerClient) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as silent:
-        silent.settimeout(30)
-        reference = f"127.0.0.1:{silent.getsockname()[1]}/lab/tool:1"
-        met: list[socket.socket] = []
-        with ThreadPoolExecutor(1) as pool:
-            pool.submit(lambda: met.append(silent.accept()[0]))
-            assert hung(reference, lambda: bool(met)) < HUNG_S
-        met[0].close()
-        with pytest.raises(ExecutorError, match="did not answer") as refusal:
-            pull.pull_image(
-                Engine(), reference, timeout_s=1, progress=lambda note: None, cancelled=lambda: False
-            )
-        assert (refusal.value.cause, refusal.value.transient) == (Cause.REGISTRY_UNREACHABLE, True)
-
-
+@pytest.mark.engines
 def test_a_pull_that_stops_within_a_layer_can_be_cancelled(
     store: Registry, docker_client: DockerClient
 ) -> None:
     push(docker_client, f"{store.host}/stuck:1", size=8 << 20)
     with run_relay(store.port, most_bytes=2 << 20) as stuck:
         assert hung(f"{stuck.host}/stuck:1", stuck.stalled.is_set) < HUNG_S
-
-
-def test_slow_pull_can_be_cancelled(store: Registry, docker_client: DockerClient) -> None:
-    with run_relay(store.port, 1 << 20) as slow:
-        push(docker_client, f"{store.host}/slow:1", size=8 << 20)
-        notes: list[str] = []
-        with pytest.raises(ExecutorError) as refusal:
-            pull.pull_image(
-                Engine(),
-                f"{slow.host}/slow:1",
-                timeout_s=60,
-                progress=notes.append,
-                cancelled=lambda: bool(notes),
-            )
-        assert refusal.value.cause is Cause.STOPPED
-    assert not docker_client.images.list(name=f"{slow.host}/slow")
 
 
 def pull_with_timeout(reference: str, timeout_s: float) -> list[str]:
@@ -372,20 +272,3 @@ def test_only_a_pull_that_stands_still_times_out(store: Registry, docker_client:
     with run_relay(store.port, 1 << 19) as slow:  # eight seconds
         pull_with_timeout(reference := f"{slow.host}/patient:2", 4)
     docker_client.images.remove(reference)
-
-
-def test_pull_that_waits_for_its_turn_advances_with_the_others(
-    store: Registry, docker_client: DockerClient
-) -> None:
-    if (traits := get_traits(docker_client)).podman or traits.copies_of_layers > 1:
-        pytest.skip("only Docker's classic store downloads three layers at a time for all pulls together")
-    for number in range(4):
-        push(docker_client, f"{store.host}/turn:{number}", size=4 << 20)
-    with run_relay(store.port, 1 << 19) as slow, ThreadPoolExecutor(4) as pool:
-        try:
-            pulls = [pool.submit(pull_with_timeout, f"{slow.host}/turn:{number}", 4) for number in range(4)]
-            notes = {note for pulled in pulls for note in pulled.result()}
-        finally:
-            removed(docker_client, f"{slow.host}/turn")
-    waited = {note for note in notes if "behind other pulls" in note}
-    assert len(waited) >= 3

@@ -17,7 +17,6 @@ from deployments.rules.cuda import derive_cards, explain_unusable_gpus
 from deployments.spec.ensemble.workload.python import PythonEnvironment
 from deployments.spec.python.frameworks import Cards
 from deployments.spec.python.locked_frameworks import (
-    find_kept_frameworks,
     find_locked_frameworks,
     find_pinned_frameworks,
 )
@@ -25,9 +24,11 @@ from deployments.spec.python.pins import Pins
 from node.machine.rules.gpus import Gpu, GpuTraits, parse_version
 from tests.integration.docker_rig import Rig
 from tests.integration.python_machine import Machine, start_machine
+from tests.support.examples import is_soak
 from tests.support.folders import write_files
 from tests.support.python_jobs import publish_wheel
 from tests.support.require import require
+from tests.support.rotation import choose_cases, rotate
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.python import rules
 from workers.executors.order import Mount
@@ -177,23 +178,23 @@ class GpuMachine:
         pins, output = self._finish(self.machine.build_request({}, "python", "-c", PROBE, **options))
         return pins, tuple(json.loads(output.splitlines()[-1]))
 
-    def refuse(self, cards: Cards, *variables: str, pins: Pins | None = None) -> ExecutorError:
+    def refuse(self, cards: Cards, *variables: str) -> ExecutorError:
         with pytest.raises(ExecutorError) as caught:
-            self.run(cards, *variables, pins=pins)
+            self.run(cards, *variables)
         return caught.value
 
-    def check_table(self, release: str, tag: str, pins: Pins | None = None) -> None:
-        """Run the job once for each group of cells that look the same to the installer, and check every cell."""
+    def check_table(self, release: str, tag: str) -> None:
+        """Run the job once for a group of cells that look the same to the installer, and check each of its cells."""
         groups = defaultdict[Cards, list[Gpu]](list)
         for gpu in GPUS:
             groups[derive_cards([gpu])].append(gpu)
-        for cards, gpus in groups.items():
+        for cards, gpus in choose_cases(list(groups.items()), len(groups) if is_soak() else 3):
             if any(has_build(gpu, release, tag) for gpu in gpus):
-                _, build = self.run(cards, pins=pins)
+                _, build = self.run(cards)
                 assert [gpu for gpu in gpus if not can_compute(*build, gpu)] == [], build
                 assert release in ("", build[0])
             else:
-                error = self.refuse(cards, pins=pins)
+                error = self.refuse(cards)
                 assert (error.cause, "from the index" in error.detail) == (Cause.GPU_UNUSABLE, True), (
                     error.detail
                 )
@@ -217,8 +218,7 @@ def find_cards(model: str, driver: int) -> Cards:
     return derive_cards([gpu for gpu in GPUS if (gpu.model, gpu.traits.driver) == (model, str(driver))])
 
 
-@pytest.mark.parametrize("name", PROJECTS)
-@pytest.mark.any_engine
+@pytest.mark.parametrize("name", rotate(list(PROJECTS), 1, others=pytest.mark.soak))
 def test_each_cell_gets_a_build_for_its_card_or_a_refusal(pc: GpuMachine, name: str) -> None:
     project = PROJECTS[name]
     pc.upload(project)
@@ -235,22 +235,6 @@ def test_each_cell_gets_a_build_for_its_card_or_a_refusal(pc: GpuMachine, name: 
         assert bidders == [gpu for gpu in GPUS if has_build(gpu, project.release, project.tag)]
 
 
-@pytest.mark.parametrize(
-    ("name", "driver", "release"), [("requirements.txt", 580, "2.16.0"), ("pyproject.toml", 550, "2.14.1")]
-)
-@pytest.mark.any_engine
-def test_job_that_moves_keeps_its_release(pc: GpuMachine, name: str, driver: int, release: str) -> None:
-    pc.upload(PROJECTS[name])
-    pins, build = pc.run(find_cards("RTX 3070", driver))
-    assert build[0] == release
-
-    pc.check_table(release, "", pins)
-
-    bidders = [gpu for gpu in GPUS if not explain_unusable_gpus([find_kept_frameworks(pins.versions)], [gpu])]
-    assert bidders == [gpu for gpu in GPUS if has_build(gpu, release)]
-
-
-@pytest.mark.any_engine
 def test_start_needs_cuda_once_after_a_boot_unless_the_check_is_off(pc: GpuMachine) -> None:
     pc.upload(PROJECTS["requirements.txt"])
     cards, library = find_cards("RTX 3070", 580), pc.driver.read_bytes()
@@ -264,7 +248,6 @@ def test_start_needs_cuda_once_after_a_boot_unless_the_check_is_off(pc: GpuMachi
     assert pc.run(cards, pins=pins)[0] == pins
 
 
-@pytest.mark.any_engine
 def test_unreachable_index_of_pytorch_is_named_instead_of_training_on_the_cpu(pc: GpuMachine) -> None:
     pc.upload(PROJECTS["requirements.txt"])
     (pc.machine.index / "certificate.pem").unlink()

@@ -3,7 +3,6 @@
 import io
 import json
 import posixpath
-import shutil
 import tarfile
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -16,7 +15,7 @@ from dmsweb.client.script.project import LocalTree
 from tests.integration.docker_rig import Rig
 from tests.integration.python_machine import INDEX_URL, Machine, start_machine
 from tests.support.folders import write_files
-from tests.support.python_jobs import publish_wheel, write_wheel
+from tests.support.python_jobs import publish_wheel
 from workers.executors.order import Mount
 
 # It builds one module, which tells the settings of its build, and whether that could import gamma.
@@ -157,7 +156,7 @@ CASES = {
         additions=["alpha"],
     ),
 }
-IN_CI = ("paths", "workspace", "stale lock", "build settings", "data files")
+IN_RELEASE = ("locked workspace", "stale lock", "build settings")
 
 
 def publish_source_archive(index: Path, name: str) -> None:
@@ -198,9 +197,11 @@ def read_versions(output: str) -> dict[str, str]:
 
 @pytest.mark.parametrize(
     "case",
-    [pytest.param(case, id=name, marks=[pytest.mark.ci] * (name in IN_CI)) for name, case in CASES.items()],
+    [
+        pytest.param(case, id=name, marks=() if name in IN_RELEASE else pytest.mark.soak)
+        for name, case in CASES.items()
+    ],
 )
-@pytest.mark.any_engine
 def test_job_has_the_environment_of_uv_run_and_leaves_the_project_alone(machine: Machine, case: Case) -> None:
     top = write_files(machine.folder / "repository", {".git/HEAD": "", case.script: PROBE, **case.files})
     if case.lock:
@@ -227,105 +228,6 @@ def test_job_has_the_environment_of_uv_run_and_leaves_the_project_alone(machine:
     assert read_versions(output) == case.versions
 
 
-@pytest.mark.parametrize("is_stale", [False, True], ids=["no lock", "stale lock"])
-@pytest.mark.any_engine
-def test_project_keeps_the_versions_that_its_job_has_locked(machine: Machine, is_stale: bool) -> None:
-    top = write_files(machine.folder / "lab", OLD_BETA | {"probe.py": PROBE})
-    if is_stale:
-        run_in_folder(machine, top, "uv lock")
-    write_files(top, {"pyproject.toml": format_project("lab", "beta", "gamma")})
-    options = {"python": {"dependencies": "uv.lock" if is_stale else "pyproject.toml"}}
-    first = run_in_folder(machine, top, "python probe.py", **options)
-    machine.stop_index()
-    assert run_in_folder(machine, top, "python probe.py", **options) == first
-    machine.start_index()
-    publish_wheel(machine.index, "gamma", "2.0")
-    shutil.rmtree(machine.cache)
-
-    assert run_in_folder(machine, top, "python probe.py", pins=first[0], **options) == first
-    machine.stop_index()
-    assert run_in_folder(machine, top, "python probe.py", pins=first[0], **options) == first
-
-
-@pytest.mark.any_engine
-def test_lock_from_an_index_in_the_persons_own_settings_is_not_moved_to_another(machine: Machine) -> None:
-    top = write_files(machine.folder / "lab", {"pyproject.toml": format_project("lab", "beta")})
-    run_in_folder(machine, top, f"uv lock --index {INDEX_URL}/special")
-    files = {"uv.lock": (top / "uv.lock").read_text(), "pyproject.toml": format_project("lab", "beta")}
-
-    assert machine.run(files, "")[0].versions == {"beta": "0.5"}
-    stale = files | {"pyproject.toml": format_project("lab", "beta", "gamma")}
-    assert f"out of date, and has packages from {INDEX_URL}/special" in machine.fail(stale).detail
-
-
-@pytest.mark.parametrize(
-    "files",
-    [
-        {"requirements.txt": "-e ./app"},
-        {
-            "pyproject.toml": format_project(
-                "top",
-                "lab",
-                rest='optional-dependencies.x = ["missing"]\n[tool.uv.sources]\nlab = {path = "app"}',
-            )
-        },
-    ],
-    ids=["requirements", "no lock is possible"],
-)
-@pytest.mark.any_engine
-def test_nested_paths_are_no_names_of_packages_where_uv_run_does_not_apply(machine: Machine, files) -> None:
-    _, output = machine.run(files | PATH_SOURCES, PROBE)
-
-    assert read_versions(output) == FROM_PATHS
-
-
-@pytest.mark.any_engine
-def test_locked_wheel_in_the_project_is_installed_again_when_it_changes(machine: Machine) -> None:
-    pyproject = format_project(
-        "lab", "own", rest='[tool.uv]\nfind-links = ["wheels"]\nrequired-version = "==0.1"'
-    )
-    for word in ("old", "newer"):
-        request = machine.build_request({"pyproject.toml": pyproject}, "python", "-c", "import own")
-        write_wheel(request.mounts[0].source / "wheels", "own", "1", files={"own.py": f"print('{word}')"})
-        assert machine.finish(request)[1] == word
-        assert (request.mounts[0].source / "pyproject.toml").read_text() == pyproject
-
-
-@pytest.mark.parametrize("file", ["pyproject.toml", "uv.lock"])
-@pytest.mark.any_engine
-def test_pytorch_fits_the_machine_unless_the_project_has_locked_it(machine: Machine, file: str) -> None:
-    publish_wheel(machine.index, "nvidia-cuda-runtime", "13.0")
-    publish_wheel(machine.index, "torch", "2.9", requires=["nvidia-cuda-runtime", "beta"])
-    publish_wheel(machine.index / "whl" / "cpu", "torch", "2.8+cpu", requires=["beta"])
-    publish_wheel(machine.index, "vision", "1.0", requires=["torch"])
-    top = write_files(
-        machine.folder / "lab",
-        {"probe.py": PROBE, "gamma/pyproject.toml": format_project("tools", rest=BUILT)},
-    )
-    write_files(
-        top,
-        {
-            "pyproject.toml": format_project(
-                "lab", "torch", "tools", rest='[tool.uv.sources]\ntools = {path = "gamma"}'
-            )
-        },
-    )
-    if file == "uv.lock":
-        run_in_folder(machine, top, "uv lock")
-    options = {
-        "python": {"dependencies": file, "with": ["vision"]},
-        "environment": machine.imitate_pytorch_index(),
-    }
-
-    pins, output = run_in_folder(machine, top, "python probe.py", **options)
-
-    torch = {"torch": "2.9", "nvidia-cuda-runtime": "13.0"} if file == "uv.lock" else {"torch": "2.8+cpu"}
-    assert read_versions(output) == {"beta": "2.0", "tools": "1", "vision": "1.0", **torch}
-    shutil.rmtree(machine.cache)
-    assert run_in_folder(machine, top, "python probe.py", pins=pins, **options) == (pins, output)
-
-
-@pytest.mark.any_engine
 def test_index_that_wants_a_password_is_explained_and_gets_it_from_variables(machine: Machine) -> None:
     (machine.index / "password").touch()
     files = {

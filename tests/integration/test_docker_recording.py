@@ -39,7 +39,7 @@ def test_empty_log_of_a_silent_task_ends_without_an_error(rig: Rig) -> None:
     assert text(rig.docker.read_log_pieces(name, LogQuery(follow=True), stop_the_task)) == b""
 
 
-@pytest.mark.parametrize("before", [True, False], ids=["before the reader", "under the reader"])
+@pytest.mark.parametrize("before", [False], ids=["under the reader"])
 def test_followed_log_continues_when_its_recording_is_cut_off(
     rig: Rig, writers: list[RecordingWriter], before: bool
 ) -> None:

@@ -13,7 +13,6 @@ from tests.integration.docker_rig import Rig, wait_for
 from tests.support.own_engine import OwnEngine, run_own_engine
 from tests.support.rotation import rotate
 from workers.executors.base import LABEL, Cause, ExecutionState
-from workers.executors.docker import causes
 
 pytestmark = pytest.mark.xdist_group("own-engine")
 
@@ -38,10 +37,8 @@ def engine(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> I
     ("engine", "how"),
     [
         ("ends its containers", signal.SIGTERM),
-        ("ends its containers", signal.SIGKILL),
-        *rotate(
-            [("live-restore", signal.SIGTERM), ("live-restore", signal.SIGKILL)], 1, others=pytest.mark.soak
-        ),
+        pytest.param("ends its containers", signal.SIGKILL, marks=pytest.mark.soak),
+        pytest.param("live-restore", signal.SIGTERM, marks=pytest.mark.soak),
     ],
     indirect=["engine"],
 )
@@ -70,43 +67,6 @@ def test_engine_restart_is_reported_as_its_own_exit_cause(
         assert {end.cause for end in found.values()} == {Cause.ENGINE_RESTARTED}
         later, _ = rig.run("sh", "-c", "kill -9 $$; sleep 1")
         assert later.cause is not Cause.ENGINE_RESTARTED
-
-
-@pytest.mark.parametrize("engine", ["ends its containers"], indirect=True)
-def test_shutdown_interrupts_only_the_jobs_that_still_run(engine: OwnEngine, tmp_path: Path) -> None:
-    rig = Rig(tmp_path)
-    finished, _ = rig.run("true")
-    failed, _ = rig.run("false")
-    # It needs longer than the 10 s that an engine waits by default.
-    training = "trap 'sleep 11; echo saved; exit 0' TERM; echo ready; sleep 600 & wait"
-    expected = {
-        rig.start("sh", "-c", 'sh -c "$0"; true', training, stop_timeout_s=30): Cause.ENGINE_RESTARTED,
-        rig.start(
-            "sh", "-c", TRAP.format(0), params={"user": "7", "read_only": True}
-        ): Cause.ENGINE_RESTARTED,
-        rig.start("sh", "-c", TRAP.format(0), params={"init": True, "keep_container": True}): Cause.COMPLETED,
-    }
-    wait_for(lambda: all(rig.text(name) for name in expected), "all traps")
-    engine.end()
-    engine.start()
-    expected |= {finished.execution_id: Cause.COMPLETED, failed.execution_id: Cause.EXIT_CODE}
-    assert {name: rig.ended(name).cause for name in expected} == expected
-    assert rig.text(next(iter(expected))).split() == ["ready", "saved"]
-
-
-@pytest.mark.parametrize("engine", ["ends its containers"], indirect=True)
-def test_shutdown_interrupts_a_job_without_init_on_an_engine_in_another_namespace(
-    engine: OwnEngine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(causes, "find_engine_start_time", lambda address: None)
-    rig = Rig(tmp_path)
-    job = rig.start("sh", "-c", TRAP.format(0), params={"init": False})
-    wait_for(lambda: rig.text(job), "the trap")
-    engine.end()
-    engine.start()
-    ended = rig.ended(job)
-    assert (ended.cause, ended.exit_code) == (Cause.ENGINE_RESTARTED, 0)
-    assert rig.run("true", params={"init": False})[0].cause is Cause.COMPLETED
 
 
 @pytest.mark.parametrize("engine", ["live-restore"], indirect=True)

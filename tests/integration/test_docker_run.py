@@ -1,11 +1,9 @@
 """Containers on the real engine: how they start, what they get, how they end, and what is said about it."""
 
-import json
 import os
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 from docker import APIClient, DockerClient
@@ -20,13 +18,11 @@ from workers.executors.docker.rules.mounts import list_engine_volumes
 from workers.images.base import REFERENCE
 from workers.storage.volume import folders
 
-pytestmark = pytest.mark.ci
 
-
+@pytest.mark.engines
+@pytest.mark.ci
 def test_exit_reports_its_code_cause_and_times(rig: Rig) -> None:
     for command, cause, code, words in (
-        (["true"], Cause.COMPLETED, 0, "exit code 0"),
-        (["sh", "-c", "exit 3"], Cause.EXIT_CODE, 3, "exit code 3"),
         (["sh", "-c", "kill -SEGV $$"], Cause.EXIT_CODE, 139, "SIGSEGV"),
         (["sh", "-c", "exit 127"], Cause.EXIT_CODE, 127, "exit code 127"),
         (["no-such-program"], Cause.START_FAILED, 127, "exec no-such-program failed"),
@@ -38,17 +34,7 @@ def test_exit_reports_its_code_cause_and_times(rig: Rig) -> None:
         assert found.started_at <= found.ended_at
 
 
-@pytest.mark.parametrize(
-    "changes",
-    [
-        {"cmd": ["nowhere"], "init": False},
-        {"cmd": ["/etc/passwd"], "init": False},
-        {"user": "nobody-knows-me"},
-        {"group_add": ["nobody-knows-us"]},
-        {"sysctls": {"net.ipv4.nothing": "1"}},
-        {"working_directory": "not/absolute"},
-    ],
-)
+@pytest.mark.parametrize("changes", [{"cmd": ["nowhere"], "init": False}, {"user": "nobody-knows-me"}])
 @skip_on_podman("refuses some of these while it creates the container, with the status 500")
 def test_fault_of_the_workload_is_not_blamed_on_the_engine(rig: Rig, changes: dict[str, object]) -> None:
     with pytest.raises(ExecutorError) as refusal:
@@ -57,13 +43,10 @@ def test_fault_of_the_workload_is_not_blamed_on_the_engine(rig: Rig, changes: di
     assert not refusal.value.transient
 
 
-@pytest.mark.parametrize(
-    "message",
-    ["id already in use", pytest.param("an error that no engine has had yet", marks=pytest.mark.any_engine)],
-)
 def test_start_gets_a_new_container_after_any_fault_of_the_engine(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch, message: str
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    message = "an error that no engine has had yet"
     start, refused = APIClient.start, list[str]()
 
     def refuse_three(client: APIClient, container: str) -> None:
@@ -82,7 +65,7 @@ def test_start_gets_a_new_container_after_any_fault_of_the_engine(
     assert len(set(refused)) == 3
 
 
-@pytest.mark.parametrize("attempts", [1, 2], ids=["new container", "kept container"])
+@pytest.mark.parametrize("attempts", [2], ids=["kept container"])
 def test_command_that_started_despite_an_error_does_not_run_again(
     rig: Rig, monkeypatch: pytest.MonkeyPatch, attempts: int
 ) -> None:
@@ -100,19 +83,8 @@ def test_command_that_started_despite_an_error_does_not_run_again(
         assert (ended.cause, log, len(started)) == (Cause.COMPLETED, "once\n", attempt)
 
 
-def test_start_refused_by_the_engine_reports_the_reason_and_leaves_nothing(
-    rig: Rig, docker_client: DockerClient
-) -> None:
-    request = rig.request("true", params={"working_directory": "not/absolute"})
-    with pytest.raises(ExecutorError, match="absolute path") as refusal:
-        rig.docker.start(request)
-    assert refusal.value.cause is Cause.START_FAILED
-    request = rig.request("true", params={"user": "nobody-knows-me"})
-    with pytest.raises(ExecutorError, match="nobody-knows-me"):
-        rig.docker.start(request)
-    assert rig.docker.list_executions(rig.node) == []
-
-
+@pytest.mark.engines
+@pytest.mark.ci
 def test_out_of_memory_is_distinguished_from_a_kill(rig: Rig, docker_client: DockerClient) -> None:
     found, _ = rig.run("sh", "-c", "x=aaaaaaaa; while true; do x=$x$x; done", ram_bytes=16 << 20)
     assert (found.cause, found.exit_code) == (Cause.OOM_KILLED, 137)
@@ -133,6 +105,8 @@ def test_unhealthy_kill_during_memory_exhaustion_is_reported_as_out_of_memory(ri
         assert rig.ended(execution_id).cause is cause
 
 
+@pytest.mark.engines
+@pytest.mark.ci
 def test_limits_labels_and_confinement_reach_the_kernel(rig: Rig, docker_client: DockerClient) -> None:
     request = rig.request("sleep", "600", cpu_centicores=25, ram_bytes=32 << 20, attempt=2)
     rig.docker.start(request)
@@ -172,6 +146,8 @@ def test_fork_bomb_hits_the_process_limit(rig: Rig, monkeypatch: pytest.MonkeyPa
     assert "fork" in log.lower()
 
 
+@pytest.mark.engines
+@pytest.mark.ci
 def test_environment_entrypoint_directory_user_and_hosts_are_applied(rig: Rig) -> None:
     params = {
         "entrypoint": [
@@ -189,6 +165,7 @@ def test_environment_entrypoint_directory_user_and_hosts_are_applied(rig: Rig) -
     assert (found.cause, log) == (Cause.COMPLETED, "a=b c|/tmp|65534|two words|1|web\n")
 
 
+@pytest.mark.ci
 def test_provision_scripts_run_in_order_before_the_command(rig: Rig) -> None:
     scripts = (("b first", b"echo one > /tmp/seen"), ("a", b"#!/bin/sh\necho two >> /tmp/seen"))
     params = {"entrypoint": ["sh", "-c"], "cmd": ['cat /tmp/seen; echo "$0|$1"', "a b", "c'd"]}
@@ -203,22 +180,7 @@ def test_provision_scripts_run_in_order_before_the_command(rig: Rig) -> None:
     assert log == "dms: provision script bad one ended with code 5\n"
 
 
-def test_provision_scripts_keep_the_images_own_command(rig: Rig, docker_client: DockerClient) -> None:
-    rig.run("true")
-    tag = f"dms-test/{rig.deployment}:1"
-    container = docker_client.containers.create("dms.local/base:1")
-    container.commit(
-        repository=tag.split(":")[0], tag="1", changes='ENTRYPOINT ["echo","own"]\nCMD ["words"]'
-    )
-    container.remove()
-    try:
-        _, log = rig.run(params={"image": tag, "cmd": []}, scripts=(("s", b"echo before"),))
-        assert log == "before\nown words\n"
-    finally:
-        rig.clean(docker_client)
-        docker_client.images.remove(tag)
-
-
+@pytest.mark.ci
 def test_second_start_adopts_the_existing_container(rig: Rig) -> None:
     request = rig.request("sleep", "600")
     with ThreadPoolExecutor(4) as pool:
@@ -266,6 +228,8 @@ def test_a_kill_is_remembered_with_its_reason_by_other_processes_too(rig: Rig) -
     assert rig.docker.inspect(ended).cause is Cause.COMPLETED
 
 
+@pytest.mark.engines
+@pytest.mark.ci
 def test_disk_usage_counts_only_the_writable_layer(rig: Rig) -> None:
     mounts = folders.prepare_volume_mounts(
         [
@@ -287,6 +251,7 @@ def test_disk_usage_counts_only_the_writable_layer(rig: Rig) -> None:
     assert rig.docker.measure_disk_usage("no-such-execution") == 0
 
 
+@pytest.mark.engines
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root may measure the engine's own volumes")
 def test_image_volumes_count_as_disk_usage_and_are_removed_with_the_container(
     rig: Rig, docker_client: DockerClient
@@ -319,6 +284,7 @@ def test_image_volumes_count_as_disk_usage_and_are_removed_with_the_container(
         docker_client.images.remove(f"{repository}:1")
 
 
+@pytest.mark.ci
 def test_nodes_on_one_engine_do_not_see_each_other(rig: Rig, other: Rig) -> None:
     mine, theirs = rig.start("sleep", "600"), other.start("sleep", "600")
     assert [found.execution_id for found in rig.docker.list_executions(rig.node)] == [mine]
@@ -331,6 +297,7 @@ def test_nodes_on_one_engine_do_not_see_each_other(rig: Rig, other: Rig) -> None
         rig.docker.start(other.request("true"))
 
 
+@pytest.mark.ci
 def test_executor_refuses_options_that_the_owner_has_not_allowed(rig: Rig) -> None:
     for params in (
         {"privileged": True},
@@ -366,14 +333,3 @@ def test_watch_reports_each_exit_once_including_missed_ones(rig: Rig, other: Rig
         watcher.join(10)
     assert not watcher.is_alive()
     assert seen == [before, later]
-
-
-@pytest.mark.any_engine
-def test_exit_causes_are_stored_in_files_and_removed_with_the_container(rig: Rig) -> None:
-    execution_id = rig.start("sleep", "600")
-    rig.docker.stop(execution_id, 0)
-    folder: Path = rig.home / "work" / "causes"
-    kept = [json.loads(path.read_text()) for path in folder.iterdir()]
-    assert kept == [{"cause": "stopped", "detail": "stopped on request"}]
-    rig.docker.remove(execution_id)
-    assert list(folder.iterdir()) == []

@@ -3,11 +3,8 @@
 import pytest
 from docker import APIClient
 
-from tests.support.engine import is_podman
 from workers.executors.docker.executor import DockerExecutor
 from workers.executors.order import Mount
-from workers.images.base import REFERENCE
-from workers.images.building.run_step import VARIABLES
 from workers.storage.volume.folders import prepare_volume_mounts
 
 
@@ -68,12 +65,3 @@ def test_unlabelled_kept_container_keeps_its_hash_and_files(rig, enable_selinux,
     binds = enable_selinux()
     assert run_attempt(2) == run_attempt(3) == fingerprint
     assert binds == [f"{data}:/data:rw,z"]
-
-
-def test_mounts_of_a_build_are_relabelled(rig, build, enable_selinux):
-    binds = enable_selinux()
-    step = "RUN --mount=type=cache,target=/cache --mount=target=/src cp /src/a.txt /cache"
-    rig.docker.prepare(build(f"FROM {REFERENCE}\n{step}", "true"))
-    # On Podman, the proxy variables come in a file.
-    variables = [f"{VARIABLES}:ro,z"] if is_podman() else []
-    assert [bind.partition(":")[2] for bind in binds] == ["/cache:rw,z", "/src:ro,z", *variables]

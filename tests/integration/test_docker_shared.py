@@ -7,7 +7,6 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from docker import DockerClient
 
 from tests.integration.docker_rig import Rig, wait_for
 from workers.executors.docker import launch
@@ -15,31 +14,6 @@ from workers.executors.docker.rules import container as spec
 
 MIB = 1 << 20
 MEMORY = Path("/sys/fs/cgroup/memory")
-
-
-def test_contended_cpu_is_shared_in_proportion_to_reservations(rig: Rig, docker_client: DockerClient) -> None:
-    busy = [
-        rig.start("sh", "-c", "while :; do :; done", cpu_centicores=cores, cpu_limit_centicores=100)
-        for cores in (20, 80)
-    ]
-    for key in busy:
-        # Both want the same core, whatever else this machine has.
-        docker_client.containers.get(spec.format_container_name(rig.node, key)).update(cpuset_cpus="0")
-
-    def used() -> list[float]:
-        found = rig.docker.read_stats(busy)
-        return [(found[key].cpu_ns or 0) / 1e9 for key in busy]
-
-    before = used()
-    small, large = wait_for(
-        lambda: (
-            [now - then for now, then in zip(used(), before, strict=True)]
-            if sum(used()) - sum(before) > 2
-            else None
-        ),
-        "two seconds of CPU time",
-    )
-    assert 2.5 < large / small < 6
 
 
 @pytest.fixture

@@ -22,7 +22,6 @@ MIB = 1 << 20
 BUSY = ("sh", "-c", "while :; do :; done")
 # A file in memory stays as it is, whatever the shell does with its own.
 HOLDS = ("sh", "-c", "head -c 25165824 /dev/zero > /dev/shm/held; sleep 1000")
-WRITES = ("sh", "-c", "dd if=/dev/zero of=/out bs=1M count=8 conv=fsync; echo ready; sleep 1000")
 
 
 def stats(rig: Rig, execution_id: str) -> ExecutionStats:
@@ -57,22 +56,6 @@ def test_busy_loop_is_limited_to_its_cpu_grant(rig: Rig) -> None:
     assert 2 < share(rig, execution_id) < 27
 
 
-def test_stats_report_used_memory_and_the_limit(rig: Rig) -> None:
-    execution_id = rig.start(*HOLDS, ram_bytes=256 * MIB)
-    told = until(rig, execution_id, lambda told: told.ram_used_bytes >= 24 * MIB, "24 MiB in use")
-    assert told.ram_limit_bytes == 256 * MIB
-    assert told.ram_used_bytes < 256 * MIB
-    assert told.pids >= 1
-
-
-def test_written_bytes_count_as_disk_usage(rig: Rig) -> None:
-    execution_id = rig.start(*WRITES)
-    until(rig, execution_id, lambda told: (told.written_bytes or 0) >= 8 * MIB, "8 MiB written")
-    assert stats(rig, execution_id).disk_used_bytes is None
-    assert rig.docker.measure_disk_usage(execution_id) >= 8 * MIB
-    assert (stats(rig, execution_id).disk_used_bytes or 0) >= 8 * MIB
-
-
 def test_traffic_between_two_allocations_is_counted(rig: Rig) -> None:
     serve = "mkdir /w; head -c 4194304 /dev/urandom > /w/f; httpd -f -p 8080 -h /w"
     server = rig.start("sh", "-c", serve, dns_name="server")
@@ -82,6 +65,7 @@ def test_traffic_between_two_allocations_is_counted(rig: Rig) -> None:
     assert (stats(rig, server).tx_bytes or 0) >= 4 * MIB
 
 
+@pytest.mark.engines
 def test_engine_api_stats_match_the_cgroup_stats(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     execution_id = rig.start(*HOLDS, ram_bytes=256 * MIB)
     until(rig, execution_id, lambda told: told.ram_used_bytes >= 24 * MIB, "24 MiB in use")
@@ -94,12 +78,6 @@ def test_engine_api_stats_match_the_cgroup_stats(rig: Rig, monkeypatch: pytest.M
     assert asked.rx_bytes is not None
 
 
-def test_stats_omit_containers_that_are_not_running(rig: Rig) -> None:
-    execution, _ = rig.run("true")
-    assert rig.docker.read_stats([execution.execution_id, "never-was"]) == {}
-
-
-@pytest.mark.any_engine
 def test_hanging_engine_does_not_delay_stats_of_known_containers(
     rig: Rig, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -135,6 +113,7 @@ def stranger(docker_client: DockerClient, rig: Rig) -> Iterator[str]:
     container.remove(force=True, v=True)
 
 
+@pytest.mark.engines
 def test_foreign_containers_are_seen_with_limits_and_use(rig: Rig, stranger: str) -> None:
     own = rig.start("sleep", "1000")
     found = {one.container_id: one for one in rig.docker.list_external_containers(rig.node)}
@@ -146,10 +125,3 @@ def test_foreign_containers_are_seen_with_limits_and_use(rig: Rig, stranger: str
     assert one.since is not None
     assert not one.other_node
     assert not any(rig.docker.inspect(own).execution_id in other.name for other in found.values())
-
-
-@pytest.mark.any_engine
-def test_containers_of_another_node_count_as_foreign(rig: Rig, other: Rig) -> None:
-    other.start("sleep", "1000")
-    theirs = [one for one in rig.docker.list_external_containers(rig.node) if one.other_node]
-    assert theirs

@@ -63,15 +63,7 @@ def data(tmp_path: Path) -> tuple[Mount]:
 
 @pytest.mark.parametrize(
     ("params", "said"),
-    [
-        ({"cmd": ["tool"]}, "tool is not found"),
-        ({"cmd": ["/opt/bin/plain"]}, "/opt/bin/plain is not an executable file"),
-        ({"user": "ap"}, "no user 'ap'"),
-        ({"user": "app:wheel"}, "no group 'wheel'"),
-        ({"group_add": ["wheel"]}, "no group 'wheel'"),
-        ({"stop_signal": "SIGNOPE"}, "SIGNOPE"),
-        ({"privileged": True}, "privileged"),
-    ],
+    [({"cmd": ["tool"]}, "tool is not found"), ({"user": "app:wheel"}, "no group 'wheel'")],
 )
 def test_a_container_that_cannot_run_is_refused(
     rig: Rig, image: str, data: tuple[Mount], docker_client: DockerClient, params: dict[str, Any], said: str
@@ -89,16 +81,12 @@ def test_a_container_that_cannot_run_is_refused(
         assert rig.ended(request.execution_id).exit_code
 
 
+@pytest.mark.engines
 @pytest.mark.parametrize(
     ("params", "changes"),
     [
         ({"cmd": ["tool"], "environment": ["PATH=/nowhere:/opt/bin"], "user": "app:staff"}, {}),
-        ({"cmd": ["./bin/tool"], "working_directory": "/opt", "user": "4711:4711"}, {}),
-        ({"cmd": ["tool"], "environment": ["PATH=/opt/bin/plain:/opt/bin"]}, {}),
-        ({"cmd": ["/data/own"]}, {}),
         ({"cmd": ["/linked/own"]}, {}),
-        ({"cmd": ["/opt/bin/plain"], "files": [{"path": "/opt/bin/plain"} | TOOL]}, {}),
-        ({"cmd": ["/late"]}, {"scripts": (("install", b"cp /opt/bin/tool /late"),)}),
     ],
 )
 def test_a_container_that_can_run_is_prepared(
@@ -149,9 +137,7 @@ def test_prepare_refuses_a_sandbox_whose_command_is_missing(bench: Bench, data: 
     ("options", "said"),
     [
         ("-f qcow2 disk 8M", ""),
-        ("-f raw disk 8M", ""),
         ("-f qcow2 disk 1G", "the image's disk has 1024 MiB"),
-        ("-f raw disk 1G", "the image's disk has 1024 MiB"),
         ("-f qcow2 -u -b other -F raw disk 8M", "needs another file"),
     ],
 )

@@ -12,6 +12,7 @@ from tests.integration.docker_rig import Rig
 from workers.executors.base import Cause, ExecutorError
 
 __all__ = ["build"]
+pytestmark = pytest.mark.ci
 
 
 @dataclass

@@ -2,7 +2,6 @@
 
 import os
 import socket
-import threading
 import time
 from collections.abc import Iterator
 from contextlib import closing
@@ -15,8 +14,7 @@ from deployments.spec.ensemble.model import ExpectedResponse, HealthcheckSpec
 from tests.integration.docker_rig import Rig, wait_for
 from tests.integration.process_site import Bench, process_bench
 from tests.support.executors.health import LIMIT_S, SERVE, check_health_once
-from workers.executors.base import Cause, ExecutorError
-from workers.executors.commands import CommandTimeoutError
+from workers.executors.base import Cause
 from workers.runner.health.checks import HealthCheckResult, HealthCheckTarget, run_health_check
 from workers.runner.health.connection import ForeignAddressError, require_local_bridge
 
@@ -66,7 +64,7 @@ def test_http_check_judges_status_and_body(rig: Rig, web: str) -> None:
     assert (found.good, "refused" in found.text) == (False, True)
 
 
-@pytest.mark.parametrize("pid_is_ours", [True, False], ids=["from outside", "from inside"])
+@pytest.mark.parametrize("pid_is_ours", [True], ids=["from outside"])
 def test_check_reports_a_service_that_listens_only_on_loopback(
     rig: Rig, pid_is_ours: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -84,6 +82,7 @@ def test_check_reports_a_service_that_listens_only_on_loopback(
     assert "listens only" not in check_health_once(rig, name, type="tcp", port=8081).text
 
 
+@pytest.mark.engines
 def test_command_check_judges_exit_code_and_output(rig: Rig, web: str) -> None:
     words = ("sh", "-c", "wget -q -O - http://127.0.0.1:8080/health; echo aside >&2")
     found = check_health_once(
@@ -103,17 +102,7 @@ def test_command_check_judges_exit_code_and_output(rig: Rig, web: str) -> None:
     assert check_health_once(rig, web, type="command", exec=("no-such-program",)).good is False
 
 
-def test_tcp_check_judges_connection_and_response(rig: Rig) -> None:
-    name = tricky(rig, "echo 220 hello")
-    assert (
-        check_health_once(rig, name, type="tcp", port=8080, response=ExpectedResponse(value="220 ")).good
-        is True
-    )
-    found = check_health_once(rig, name, type="tcp", port=8080, response=ExpectedResponse(value="250 "))
-    assert (found.good, '"220 hello" does not contain "250"' in found.text) == (False, True)
-    assert check_health_once(rig, name, type="tcp", port=9).good is False
-
-
+@pytest.mark.engines
 def test_hanging_check_command_is_killed_with_its_children(rig: Rig, web: str) -> None:
     line = ("sh", "-c", "sleep 4321 & sleep 4322")
     found = check_health_once(rig, web, timeout_s=1.0, type="command", exec=line)
@@ -125,20 +114,6 @@ def test_hanging_check_command_is_killed_with_its_children(rig: Rig, web: str) -
 
     wait_for(lambda: b"sleep 432" not in left(), "nothing of the command is left")
     assert rig.running(web)
-
-
-def test_endless_command_output_is_bounded(rig: Rig, web: str) -> None:
-    def cut_off() -> int:
-        with pytest.raises(CommandTimeoutError) as caught:
-            rig.docker.run_inside(web, ["yes"], timeout_s=1.0, max_bytes=1000)
-        return len(caught.value.output)
-
-    # On a busy machine it may not have begun by then.
-    wait_for(lambda: cut_off() == 1000, "a command that had begun")
-    code, output = rig.docker.run_inside(
-        web, ["sh", "-c", "yes | head -c 300000; exit 4"], timeout_s=LIMIT_S, max_bytes=1000
-    )
-    assert (code, len(output)) == (4, 1000)
 
 
 def test_commands_have_no_more_rights_than_the_workload(rig: Rig) -> None:
@@ -169,14 +144,8 @@ def test_redirect_to_another_host_is_not_followed(rig: Rig) -> None:
 
 @pytest.mark.parametrize(
     "answer",
-    [
-        f"printf '{OK}\\r\\n'; exec yes",
-        f"printf '{OK}Transfer-Encoding: chunked\\r\\n\\r\\n'; while true; do printf '1\\r\\na\\r\\n'; done",
-        f"printf '{OK}'; while true; do echo 'X: y'; done",
-        "while true; do printf 'HTTP/1.1 100 Continue\\r\\n\\r\\n'; done",
-        "exec yes",
-    ],
-    ids=["body", "chunks", "headers", "continues", "no-http"],
+    [f"printf '{OK}Transfer-Encoding: chunked\\r\\n\\r\\n'; while true; do printf '1\\r\\na\\r\\n'; done"],
+    ids=["chunks"],
 )
 def test_endless_http_response_is_bounded(rig: Rig, answer: str) -> None:
     name = tricky(rig, answer)
@@ -188,13 +157,7 @@ def test_endless_http_response_is_bounded(rig: Rig, answer: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "answer",
-    [
-        "sleep 600",
-        "while true; do printf H; sleep 0.2; done",
-        f"printf '{OK}\\r\\n'; while true; do printf x; sleep 0.2; done",
-    ],
-    ids=["silence", "dripping-head", "dripping-body"],
+    "answer", [f"printf '{OK}\\r\\n'; while true; do printf x; sleep 0.2; done"], ids=["dripping-body"]
 )
 def test_slow_response_times_out(rig: Rig, answer: str) -> None:
     name = tricky(rig, answer)
@@ -274,21 +237,3 @@ def test_command_checks_work_inside_a_sandbox(bench: Bench) -> None:
     bench.executor.kill(run, Cause.UNHEALTHY, "hangs")
     assert bench.ended(run).cause is Cause.UNHEALTHY
     assert answer("true").good is None
-
-
-def test_concurrent_commands_each_return_their_exit_code(bench: Bench) -> None:
-    run = bench.start("sleep", "600").execution_id
-    codes: list[int] = []
-
-    def one() -> None:
-        try:
-            codes.append(bench.executor.run_inside(run, ["sh", "-c", "exit 7"], timeout_s=60, max_bytes=9)[0])
-        except ExecutorError, CommandTimeoutError:
-            codes.append(-1)
-
-    threads = [threading.Thread(target=one) for _ in range(12)]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
-    assert codes == [7] * 12

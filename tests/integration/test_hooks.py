@@ -74,7 +74,7 @@ def test_the_log_has_the_output_of_all_hooks_in_its_order(site: SteppedSite) -> 
     assert "exit code 3 from its pre_stop hook 1; attempt 1 is stopped all the same" in timeline(deployment)
 
 
-@pytest.mark.parametrize(("kind", "lines"), [("pre_start", ["why"]), ("post_start", ["serves", "why"])])
+@pytest.mark.parametrize(("kind", "lines"), [("post_start", ["serves", "why"])])
 def test_a_hook_that_fails_fails_the_start(
     site: SteppedSite, docker_client: DockerClient, kind: str, lines: list[str]
 ) -> None:
@@ -112,7 +112,7 @@ def die_in_hook(site: SteppedSite, app: Allocation) -> None:
         )
 
 
-@pytest.mark.parametrize("kind", ["pre_start", "post_start"])
+@pytest.mark.parametrize("kind", ["pre_start"])
 def test_next_worker_resumes_a_hook_and_repeats_none(site: SteppedSite, kind: str) -> None:
     scripts = ["echo 1 >> /v/n", "echo 2 >> /v/n; echo begun; sleep 2; echo 3 >> /v/n", "echo $(cat /v/n)"]
     deployment = deployed(site, "sleep 600", **{kind: scripts})

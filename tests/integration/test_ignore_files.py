@@ -18,8 +18,9 @@ import pytest
 from capabilities.rules.refusal import Refusal
 from dmsweb.client.files.scan import TreeWalker
 from dmsweb.client.files.selection.complete import select_build_context
+from tests.support.examples import is_soak
 
-ROUNDS = int(os.environ.get("DMS_IGNORE_ROUNDS", "60"))
+ROUNDS = 300 if is_soak() else 30
 FOLDERS = ["/".join(steps) for depth in (1, 2, 3) for steps in product(("a", "ab", "tls"), repeat=depth)]
 NAMES = ("b", "a.key", ".key", "é (1)", "#x", "x*")
 STEPS = (

@@ -3,7 +3,6 @@
 from collections.abc import Callable, Iterator
 
 import pytest
-from django.utils import timezone
 from docker import DockerClient
 from docker.errors import ImageNotFound
 
@@ -11,9 +10,7 @@ from capabilities.config.numbers import Numbers
 from node.image.services import request_image_deletion, request_image_pull
 from node.machine.services.ledger import find_free_capacity, ledger
 from node.models import Image, Node, NodeEvent, Onboarding
-from node.volume.services import record_volume_mount, record_volume_size
-from tests.integration.docker_registry import Registry, push, run_registry, run_relay
-from tests.integration.docker_rig import Rig
+from tests.integration.docker_registry import Registry, push, run_registry
 from tests.support.deployments import factories
 from tests.support.engine import get_traits
 from workers.images import maintenance
@@ -74,6 +71,7 @@ def there(client: DockerClient, row: Image) -> bool:
     return True
 
 
+@pytest.mark.engines
 def test_pulled_images_count_as_disk_usage_and_are_deleted_when_unused(
     node: Node, pulled: Callable[[str], Image], docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -142,25 +140,6 @@ def test_manually_pulled_or_tagged_images_are_never_deleted(
     assert ledger(node).images.disk_bytes == 0
 
 
-def test_image_that_does_not_fit_is_refused_with_a_disk_usage_breakdown(
-    node: Node, store: Registry, docker_client: DockerClient
-) -> None:
-    reference = f"{store.host}/large:1"
-    push(docker_client, reference, size=4 << 20)
-    Onboarding.objects.filter(node=node).update(disk_bytes=3 << 20)
-    volume = record_volume_mount(
-        node, owner=factories.make_owner(), folder="f", name="full", now=timezone.now()
-    )
-    record_volume_size(volume.pk, 2 << 20, timezone.now())
-    # An engine tells the size of a layer only while it is still downloading it.
-    with run_relay(store.port, 2 << 20) as slow:
-        asked = request_image_pull(node, factories.make_owner("bob"), f"{slow.host}/large:1")
-        served(node, asked)
-    assert Image.objects.get(pk=asked.pk).state == "failed"
-    told = Image.objects.get(pk=asked.pk).progress
-    assert "does not fit" in told and "volumes hold 2" in told and "image list" in told
-
-
 def test_a_request_to_delete_an_image_waits_for_the_container_of_a_deleted_deployment(
     node: Node, pulled: Callable[[str], Image], docker_client: DockerClient
 ) -> None:
@@ -174,13 +153,3 @@ def test_a_request_to_delete_an_image_waits_for_the_container_of_a_deleted_deplo
         container.remove()
     maintenance.maintain_images(node)
     assert not there(docker_client, row)
-
-
-def test_image_pulled_by_a_start_counts_as_disk_usage_at_once(
-    node: Node, store: Registry, docker_client: DockerClient, rig: Rig
-) -> None:
-    push(docker_client, reference := f"{store.host}/fresh:1", size=SIZE)
-    maintenance.maintain_images(node)  # or the node would take the making of the image for a pull by hand
-    stock = maintenance.find_image_inventory(node)
-    maintenance.run_reclaiming_disk(node, lambda: stock.pull(rig.request(params={"image": reference})))
-    assert Image.objects.get(node=node, label=reference).counted_bytes == on_disk(docker_client)

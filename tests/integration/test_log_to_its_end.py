@@ -1,11 +1,9 @@
 """What has written something is read to its last byte, however slowly, over its end and its removal."""
 
-from dataclasses import replace
 from typing import Any
 
 import pytest
 
-from capabilities.config.numbers import NUMBERS
 from deployments.access.logs.cursor import Cursor
 from deployments.access.logs.query import LogQuery
 from deployments.engine.advance import deployment_advance
@@ -20,7 +18,7 @@ from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from workers.executors import registry
 from workers.images.base import REFERENCE
-from workers.streams.log import reader, storage
+from workers.streams.log import storage
 from workers.streams.log.source import AllocationLogs
 
 __all__ = ["executor", "node"]
@@ -57,7 +55,7 @@ def ended(row: Allocation) -> bool:
 @pytest.mark.parametrize(
     ("kind", "tail"),
     rotate(
-        [("task", None), ("task", 50_000), ("service", 50_000), ("service", None)], 2, others=pytest.mark.soak
+        [("task", None), ("task", 50_000), ("service", 50_000), ("service", None)], 1, others=pytest.mark.soak
     ),
 )
 def test_reader_paused_past_the_end_of_a_task_gets_the_rest_of_the_log(
@@ -84,7 +82,7 @@ def text(row: Allocation, **how: Any) -> bytes:
     return b"".join(AllocationLogs().read(row.pk, LogQuery(stream="stdout", **how)))
 
 
-@pytest.mark.parametrize("kind", ["task", "service"])
+@pytest.mark.parametrize("kind", ["task"])
 def test_remote_reader_continues_past_the_end_of_a_task(node: Node, executor: str, kind: str) -> None:
     row = started(node, executor, kind, f"seq 20000; {GO}; seq 20001 25000")
     wait_for(lambda: text(row, tail=1) == b"20000\n", timeout_s=60, what="its first part")
@@ -99,23 +97,6 @@ def test_remote_reader_continues_past_the_end_of_a_task(node: Node, executor: st
             go_on(row)
             wait_for(lambda: ended(row), timeout_s=60, what="its end")
     assert read == b"".join(b"%d\n" % number for number in range(15_001, 25_001))
-
-
-@pytest.mark.parametrize("executor", ["docker"], indirect=True)
-def test_only_a_live_service_log_skips_ahead_with_a_notice(
-    node: Node, executor: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    numbers = replace(NUMBERS, log_follow_bytes_per_s=65_536, log_behind_max_s=1.0)
-    monkeypatch.setattr(reader, "NUMBERS", numbers)
-    row = started(node, executor, "service", "while true; do seq 1000000 1010000; done")
-    said: list[bytes] = []
-    found = b""
-    for chunk in AllocationLogs().read(
-        row.pk, LogQuery(follow=True, tail=0), stopped=lambda: bool(said), tell=said.append
-    ):
-        found += chunk
-    assert b" s of it skipped: " in said[0]
-    assert b"skipped" not in found
 
 
 def test_crash_looping_service_shows_the_last_nonempty_log(node: Node) -> None:

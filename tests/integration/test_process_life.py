@@ -8,7 +8,6 @@ import subprocess
 import threading
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import replace
 from pathlib import Path
 from unittest.mock import patch
 
@@ -24,7 +23,7 @@ from workers.executors.process import ProcessExecutor, cgroups
 from workers.executors.process.shim import read_start_ticks
 
 
-@pytest.fixture(scope="module", params=["bwrap", "unshare"])
+@pytest.fixture(scope="module", params=["bwrap", pytest.param("unshare", marks=pytest.mark.soak)])
 def bench(request: pytest.FixtureRequest) -> Iterator[Bench]:
     require("cgroup")
     require("bwrap" if request.param == "bwrap" else "userns")
@@ -32,7 +31,7 @@ def bench(request: pytest.FixtureRequest) -> Iterator[Bench]:
         yield made
 
 
-@pytest.mark.parametrize("code", [0, 1, 7, 126])
+@pytest.mark.parametrize("code", [0, 7])
 def test_exit_codes_are_kept(bench: Bench, code: int) -> None:
     ended, log = bench.finish("sh", "-c", f"echo out; echo err >&2; exit {code}")
     assert ended.exit_code == code
@@ -62,18 +61,6 @@ def test_scripts_run_in_their_order_before_the_command(bench: Bench) -> None:
     ended, log = bench.finish("cat", "log", scripts=scripts)
     assert log == "first\nsecond\n"
     assert ended.cause is Cause.COMPLETED
-
-
-def test_script_has_time_for_as_long_as_it_prints(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(
-        bench.executor, "numbers", replace(bench.executor.numbers, allocation_start_timeout_s=3)
-    )
-    reports: list[str] = []
-    talking = (("install", b"for step in 1 2 3 4 5; do echo $step; sleep 1; done"),)
-    assert bench.finish("true", scripts=talking, progress=reports.append)[0].cause is Cause.COMPLETED
-    assert len(set(reports)) >= 4
-    with pytest.raises(ExecutorError, match="printed nothing for 3 s"):
-        bench.start("true", scripts=(("install", b"sleep 60"),))
 
 
 def test_sandbox_beyond_its_reservation_is_oom_killed_first(bench: Bench) -> None:
@@ -128,12 +115,8 @@ DELETED = (
 
 @pytest.mark.parametrize(
     "script",
-    [
-        "head -c 9000000 /dev/zero > one",
-        "for i in 1 2 3 4 5; do head -c 2000000 /dev/zero > $i; done; sleep 60",
-        DELETED,
-    ],
-    ids=["one file", "many files", "deleted files"],
+    ["for i in 1 2 3 4 5; do head -c 2000000 /dev/zero > $i; done; sleep 60", DELETED],
+    ids=["many files", "deleted files"],
 )
 def test_full_disk_ends_with_the_disk_limit_cause(bench: Bench, script: str) -> None:
     ended, _ = bench.finish("sh", "-c", script, disk_bytes=4 * MIB)

@@ -98,7 +98,7 @@ def ask(home: Path, did: str, backend: str) -> dict[str, object]:
     return dict(json.loads(done.stdout))
 
 
-@pytest.mark.parametrize("backend", ["bwrap", "unshare"])
+@pytest.mark.parametrize("backend", ["unshare", pytest.param("bwrap", marks=pytest.mark.soak)])
 def test_unprivileged_worker_without_a_cgroup_runs_only_local_work(home: Path, backend: str) -> None:
     require("bwrap" if backend == "bwrap" else "userns")
     answer = ask(home, f"did:key:{uuid.uuid4().hex}", backend)
@@ -111,7 +111,7 @@ def test_unprivileged_worker_without_a_cgroup_runs_only_local_work(home: Path, b
     assert answer["hint"] == (ONLY_ROOT if "memory" in read_cgroup_mounts().legacy else DELEGATE)
 
 
-@pytest.mark.parametrize("backend", ["bwrap", "unshare"])
+@pytest.mark.parametrize("backend", ["bwrap", pytest.param("unshare", marks=pytest.mark.soak)])
 def test_unprivileged_worker_with_a_delegated_cgroup_enforces_limits(home: Path, backend: str) -> None:
     require("bwrap" if backend == "bwrap" else "userns")
     did = f"did:key:{uuid.uuid4().hex}"

@@ -18,7 +18,7 @@ from workers.executors.process.state import ExecutionFolder
 FILL_MEMORY = "x=x; for n in $(seq 25); do x=$x$x; done; sleep 20; :"
 
 
-@pytest.fixture(params=["bwrap", "unshare"])
+@pytest.fixture(params=["bwrap", pytest.param("unshare", marks=pytest.mark.soak)])
 def bench(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Bench]:
     require("bwrap" if request.param == "bwrap" else "userns")
     with process_bench(request.param, sandbox_pids_max=20) as bench:

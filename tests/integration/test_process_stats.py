@@ -10,7 +10,7 @@ from tests.support.services import wait_for
 from workers.executors.base import ExecutionStats
 
 
-@pytest.fixture(params=["bwrap", "unshare"])
+@pytest.fixture(params=["bwrap", pytest.param("unshare", marks=pytest.mark.soak)])
 def bench(request: pytest.FixtureRequest) -> Iterator[Bench]:
     require("cgroup")
     require("bwrap" if request.param == "bwrap" else "userns")

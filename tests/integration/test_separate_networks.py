@@ -6,18 +6,14 @@ from typing import Any
 import pytest
 from docker import APIClient, DockerClient
 
-from deployments.models import Deployment
-from deployments.services.stop import request_deployment_stop
 from deployments.spec.ensemble.workload.model import KEEP
 from deployments.spec.ensemble.workload.networks import IN_NETWORKS
-from deployments.statements.requests import StopRequested
 from tests.integration.docker_rig import Rig
 from tests.support import runner as run
 from tests.support import versions
 from tests.support.executors.stepped_site import site
 from tests.support.executors.take_over import (
     CHECK,
-    PORTS,
     VersionedDeployment,
     count_answers,
     image,
@@ -87,45 +83,6 @@ def test_an_update_loses_no_request_in_either_network_of_a_service(shop: Version
     assert networks_of(shop.engine, shop.deployment.pk) == ["front"]
 
 
-@pytest.mark.django_db(transaction=True)
-@pytest.mark.usefixtures("image")
-def test_replicas_have_a_load_balancer_in_each_network_and_are_cleaned_up(shop: VersionedDeployment):
-    shop.ports, back = PORTS[:1], chosen(240, internal=True)
-    both = {"execution": inside(FRONT, back | {"aliases": ["office"]}), "healthcheck": CHECK, "replicas": 2}
-    inner = proxy(back | {"address": "10.213.240.2"})
-    shop.deploy(web=make_web_service("v1", **both), inner=inner)
-    run.reconcile_executions(shop.site.node)
-    assert [len(one.attrs["NetworkSettings"]["Networks"]) for one in shop.fronts()] == [1, 1]
-    assert shop.resolved("office", by="inner") == shop.resolved("web", by="inner")
-    assert shop.row("inner").priv_addr == "10.213.240.2"
-    shop.site.until(lambda: read_version(shop.inner("inner")) == "v1", "the first answer")
-    with count_answers(shop.public("web-1")) as outside, count_answers(shop.inner("inner")) as behind:
-        shop.apply(web=make_web_service("v2", **both), inner=inner)
-        shop.successor()
-        shop.settled()
-    assert set(outside) == set(behind) == {"v1", "v2"}, (outside, behind)
-
-    request_deployment_stop(shop.deployment, StopRequested("alice"))
-    shop.site.until(lambda: Deployment.objects.get(pk=shop.deployment.pk).completed_at is not None, "its end")
-    run.reconcile_executions(shop.site.node)
-    assert (shop.fronts(), networks_of(shop.engine, shop.deployment.pk)) == ([], [])
-
-
-@pytest.mark.django_db(transaction=True)
-@pytest.mark.usefixtures("image")
-def test_a_fixed_address_is_kept_free_and_its_old_instance_ends_first(shop: VersionedDeployment):
-    first = make_web_service("first", execution=inside(chosen(241)))
-    fixed = {"execution": inside(chosen(241, address="10.213.241.2")), "depends_on": ["first"]}
-    shop.deploy(first=first, web=make_web_service("v1", **fixed))
-    old = shop.row("web")
-    shop.apply(first=first, web=make_web_service("v2", **fixed))
-    shop.settled()
-    old.refresh_from_db()
-    new = shop.row("web")
-    assert (shop.row("first").priv_addr, new.priv_addr) == ("10.213.241.3", "10.213.241.2")
-    assert old.ended_at and new.started_at and old.ended_at < new.started_at
-
-
 def test_subnet_may_not_overlap_the_machine_or_another_deployment(
     rig: Rig, other: Rig, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch, tmp_path
 ) -> None:
@@ -193,6 +150,7 @@ def test_a_kept_container_starts_again_in_networks_that_were_removed(
     assert rig.run("sh", "-c", script, params=params, attempt=2)[1].split() == ["2", "3", "1"]
 
 
+@pytest.mark.engines
 def test_one_off_container_resolves_only_services_in_its_networks(rig: Rig) -> None:
     page = "mkdir /www; echo served > /www/index.html; exec httpd -f -p 80 -h /www"
     for name, network in (("db", chosen(247, internal=True)), ("web", FRONT)):

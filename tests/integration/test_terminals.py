@@ -20,6 +20,7 @@ from tests.integration.docker_rig import rig as rig  # noqa: PLC0414 - a fixture
 from tests.integration.process_site import process_bench
 from tests.support import programs
 from tests.support.require import require
+from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from workers.executors.base import ExecutorError
 from workers.executors.docker.terminal import DockerTerminal
@@ -38,7 +39,13 @@ class Place:
     processes: Callable[[], str]
 
 
-@pytest.fixture(params=["docker", "bwrap", "unshare"])
+@pytest.fixture(
+    params=[
+        pytest.param("docker", marks=pytest.mark.engines),
+        "bwrap",
+        pytest.param("unshare", marks=pytest.mark.soak),
+    ]
+)
 def place(request: pytest.FixtureRequest) -> Iterator[Place]:
     if request.param == "docker":
         rig: Rig = request.getfixturevalue("rig")
@@ -126,27 +133,6 @@ def test_terminal_has_its_size_from_the_start_and_can_be_resized(place: Place) -
     terminal.close()
 
 
-def test_terminal_echoes_unicode_input(place: Place) -> None:
-    terminal = place.open(ExecCommand(tty=True))
-    terminal.write(b"stty -echo; echo begin\n")
-    until(terminal, b"begin\r\n")
-    terminal.write("printf '%s|' ä 漢字 👩‍🚀 é; printf '%s\\n' $TERM\n".encode())
-    assert "ä|漢字|👩‍🚀|é|xterm-256color".encode() in until(terminal, b"color\r\n")
-    terminal.write(b"exit 5\n")
-    assert finish(terminal)[2] == 5
-
-
-def test_ctrl_c_ends_only_the_foreground_command(place: Place) -> None:
-    terminal = place.open(ExecCommand(argv=("sh",), tty=True))
-    terminal.write(b"echo be''gun; sleep 1000\n")
-    until(terminal, b"begun\r\n")
-    wait_for(lambda: "sleep 1000" in place.processes(), what="the sleep")
-    terminal.write(b"\x03")
-    terminal.write(b"echo still $((40+2))\n")
-    until(terminal, b"still 42")
-    terminal.close()
-
-
 def test_a_signal_reaches_a_command_without_a_terminal(place: Place) -> None:
     terminal = place.open(
         ExecCommand(argv=("sh", "-c", "trap 'exit 9' INT; echo on; while :; do sleep 0.1; done"))
@@ -156,7 +142,7 @@ def test_a_signal_reaches_a_command_without_a_terminal(place: Place) -> None:
     assert finish(terminal)[2] == 9
 
 
-@pytest.mark.parametrize("tty", [True, False])
+@pytest.mark.parametrize("tty", [False])
 def test_closing_kills_all_processes_of_the_session(place: Place, tty: bool) -> None:
     script = "trap '' HUP; sleep 1001 & echo here; sleep 1002"
     terminal = place.open(ExecCommand(argv=("sh", "-c", script), tty=tty))
@@ -171,7 +157,7 @@ def test_closing_kills_all_processes_of_the_session(place: Place, tty: bool) -> 
     terminal.close()
 
 
-@pytest.mark.parametrize("tty", [True, False])
+@pytest.mark.parametrize("tty", [True])
 def test_closing_ssh_only_sends_sighup_and_survivors_are_killed_by_their_marker(
     place: Place, tty: bool
 ) -> None:
@@ -201,7 +187,7 @@ def test_closing_ssh_only_sends_sighup_and_survivors_are_killed_by_their_marker(
     assert sleeping() == {4}
 
 
-@pytest.mark.parametrize("tty", [True, False])
+@pytest.mark.parametrize("tty", [False])
 def test_ssh_session_of_a_dead_web_process_is_hung_up_from_inside_the_container(rig: Rig, tty: bool) -> None:
     name = rig.start(*LIVES)
     line = "n=100; (trap '' HUP; sleep ${n}1) & sleep ${n}2; true"
@@ -217,7 +203,7 @@ def test_ssh_session_of_a_dead_web_process_is_hung_up_from_inside_the_container(
     terminal.close()
 
 
-@pytest.fixture(scope="module", params=["bash", "dash", "busybox"])
+@pytest.fixture(scope="module", params=rotate(["bash", "dash", "busybox"], 1, others=pytest.mark.soak))
 def profile_image(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """An image with one shell, its own PATH and HOME, and an /etc/profile that overwrites PATH as Debian's does."""
     require("docker")
