@@ -1,11 +1,12 @@
-"""`run` and `logs -f` stay attached to a real job over a failing connection, also with a site of release 0.5."""
+"""Clients stay attached to a real job over a failing connection, a hangup and a restart of the site."""
 
 import os
 import shlex
 import signal
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
 from itertools import islice
 from pathlib import Path
 
@@ -14,6 +15,7 @@ import pytest
 from capabilities.rules.product import DMS
 from dmsweb.client import Client
 from tests.support.flaky_link import run_flaky_link
+from tests.support.live.exec_command import is_process_running, start_exec_on_terminal
 from tests.support.live.operations import IMAGE
 from tests.support.require import ROOT, require
 from tests.support.services import wait_for
@@ -95,18 +97,32 @@ def test_named_command_attaches_again_after_a_hangup(site: Site, tmp_path: Path)
     assert numbers == list(range(1, int(result.read_text()) + 1))
 
 
-def test_followed_log_outlasts_a_restart_of_the_site(site: Site) -> None:
-    require("docker")
+def test_restart_of_the_site_ends_terminals_but_no_followed_log_or_wait(site: Site) -> None:
     key = site.cli("run", "-d", IMAGE, "sh", "-c", COUNTER).stdout.strip()
-    with start_command(site, "", "logs", "-f", key) as follower:
+    port = str(site.document["port"])
+    with (
+        Client(site.url, site.token) as client,
+        ThreadPoolExecutor(2) as threads,
+        start_command(site, "", "logs", "-f", key) as follower,
+    ):
         numbers = read_numbers(follower, 1)
-        try:
-            site.cli("down")
-            assert follower.stderr is not None
-            assert "waiting for your site" in follower.stderr.readline()
-        finally:
-            site.up()
+        job = client.get(key)
+        waited = threads.submit(job.wait, 180)
+        lines = threads.submit(list, job.logs(follow=True))
+        with closing(start_exec_on_terminal(site, key, "--", "sh", "-c", "echo on; sleep 7004; :")) as shell:
+            shell.until("on")
+            try:
+                site.cli("down")
+                assert "waiting for your site" in follower.stderr.readline()
+                assert (shell.ended(), shell.raw()) == (125, False)
+                assert not is_process_running("in-docker", key, "sleep 7004")
+            finally:
+                site.up("--port", port)
+        assert not waited.done() and not lines.done()
+        # The container may end before `exec` has its exit code.
         site.cli("exec", key, "--", "touch", "/tmp/go", check=False)
         numbers += read_numbers(follower)
-        assert follower.wait(60) == 0
-    assert numbers == [int(line) for line in site.cli("logs", key).stdout.split()]
+        assert (follower.wait(60), waited.result().state) == (0, "Finished")
+    log = site.cli("logs", key).stdout.split()
+    assert lines.result() == log
+    assert numbers == [int(line) for line in log]

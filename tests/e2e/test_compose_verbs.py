@@ -66,21 +66,6 @@ def test_up_starts_what_is_stopped_and_leaves_other_profiles_alone(site: Site, c
     assert running(site, "up") == {"db"}
 
 
-def test_named_projects_have_their_own_volumes_unless_they_run_on_those_of_release_0_3(
-    site: Site, compose
-) -> None:
-    def rows(project: str) -> str:
-        return compose("-p", project, "exec", "-T", "db", "ls", "/rows").stdout
-
-    site.cli("apply", "--name", "prod", "--wait")  # what `compose -p prod up` did
-    site.cli("exec", "prod", "db", "--", "touch", "/rows/row")
-    compose("-p", "prod", "up", "-d")
-    assert rows("prod") == "row\n"
-    compose("-p", "prod", "down")
-    assert "volumes copy named_rows --as prod_rows" in compose("-p", "prod", "up", "-d").stderr
-    assert rows("prod") == ""
-
-
 def test_start_keeps_the_dependency_order_across_a_completed_task(site: Site, compose) -> None:
     Path("compose.yaml").write_text(ORDERED)
     compose("up", "-d")

@@ -6,7 +6,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -51,16 +51,16 @@ class Project:
     site: Site
     folder: Path
 
-    def start(self, *words: str, **variables: str) -> subprocess.Popen[str]:
-        environment = {**os.environ, **self.site.environment, "DMS_HOME": str(self.site.home), **variables}
+    def start(self, *words: str) -> subprocess.Popen[str]:
+        environment = {**os.environ, **self.site.environment, "DMS_HOME": str(self.site.home)}
         pipes: dict[str, Any] = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
         return subprocess.Popen([ROOT / "dms", *words], cwd=self.folder, env=environment, text=True, **pipes)
 
     def dms(self, *words: str, code: int = 0, stdin: str = "", **variables: str) -> str:
-        with self.start(*words, **variables) as process:
-            out, err = process.communicate(stdin, timeout=300)
-        assert process.returncode == code, (words, out, err)
-        return out + err if code else out
+        site = replace(self.site, environment={**self.site.environment, **variables})
+        done = site.cli(*words, check=False, stdin=stdin, folder=self.folder, timeout_s=300)
+        assert done.returncode == code, (words, done.stdout, done.stderr)
+        return done.stdout + done.stderr if code else done.stdout
 
     def rows(self) -> dict[str, dict[str, Any]]:
         key = self.site.read("/deployments/daily/")["id"]
@@ -96,7 +96,6 @@ def following(project: Project, *words: str) -> Iterator[subprocess.Popen[str]]:
             process.kill()
 
 
-@pytest.mark.ci
 def test_ps_show_and_exec_take_the_project_from_the_folder(project: Project) -> None:
     assert [line.split()[0] for line in project.dms("ps").splitlines()] == ["daily", "service", "db", "web"]
     assert [row["name"] for row in json.loads(project.dms("ps", "web", "--json"))["allocations"]] == ["web"]
@@ -120,7 +119,7 @@ OPTIONAL = {"brotli", "_brotli", "backports", "_missing_stdlib_info"}
 @pytest.mark.parametrize(
     ("line", "libraries"),
     [
-        *((line, set()) for line in ("ps", "ls", "ps daily", "get allocations", "show daily", "logs daily")),
+        *((line, set()) for line in ("ps", "show daily", "logs daily")),
         ("exec daily web true", {"websockets"}),
     ],
 )

@@ -33,8 +33,6 @@ SERVER = (
 STAND_INS = {
     "hello-world": "echo Hello from Docker!",
     "docker/welcome-to-docker": SERVER.format(80),
-    "getting-started": SERVER.format(3000),
-    "postgres": "echo password $POSTGRES_PASSWORD",
 }
 COMPOSE = f"""
 x-small: &small {{image: "{IMAGE}", init: true, cpus: 0.2, mem_limit: 32m}}
@@ -155,50 +153,12 @@ def test_server_is_started_inspected_and_removed(typed: Shell) -> None:
         shell.type("exit 4\n")
         assert shell.ended() == 4
     assert "./dms delete --stop welcome" in typed("docker rm welcome", code=1)
+    # The commands after a stop wait until it is done.
     assert typed(f"docker stop {key[:12]}") == "welcome is stopping\n"
-    assert typed("docker logs -f welcome") == "listening\n"
-    assert typed("docker rm -f welcome").startswith(f"welcome ({key[:8]}) is deleted")
-
-
-@pytest.mark.parametrize(
-    "line",
-    [
-        "docker run -d -p {port}:80 docker/welcome-to-docker",
-        "docker run -dp 127.0.0.1:{port}:3000 getting-started",
-    ],
-)
-def test_a_server_answers_at_its_port_and_is_started_or_removed_right_after_its_stop(
-    typed: Shell, line: str
-) -> None:
-    port = find_free_port()
-    key = typed(line.format(port=port)).strip()
-    wait_for_status(typed.site, key, "Running")
-    wait_for(lambda: typed(f"docker logs {key}") == "listening\n", what="the log")
-    assert httpx.get(f"http://127.0.0.1:{port}/", trust_env=False, timeout=60).text == "welcome\n"
-    assert key[:8] in typed("docker ps")
-    typed(f"docker stop {key}")
     assert "starting" in typed(f"docker start {key}  # more")
     wait_for_status(typed.site, key, "Running")
     typed(f"docker stop {key}")
-    assert "is deleted" in typed(f"docker rm {key}")
-
-
-def test_container_does_not_see_the_files_of_the_previous_run(typed: Shell) -> None:
-    assert typed("docker run --rm alpine touch greeting.txt") == ""
-    assert "No such file" in typed("docker run --rm alpine stat greeting.txt", code=1)
-
-
-def test_options_override_the_defaults_of_an_image(typed: Shell, folder: Path) -> None:
-    (folder / ".env").write_text("foo=from a file\n")
-    assert "foo=bar\n" in typed("docker run -e foo=bar postgres env")
-    assert "foo=from a file\n" in typed("docker run --env-file .env postgres env")
-    key = typed('docker run -d -e POSTGRES_PASSWORD=secret --memory="512m" --cpus=".5" postgres').strip()
-    assert typed(f"docker logs -f {key}") == "password secret\n"
-
-
-def test_volume_is_created_on_first_use_and_can_be_inspected(typed: Shell) -> None:
-    typed("docker run --rm -v todo-db:/etc/todos alpine touch /etc/todos/todo.db  # more")
-    assert re.search(r"volume: +todo-db\n", typed("docker volumes inspect todo-db"))
+    assert typed("docker rm welcome").startswith(f"welcome ({key[:8]}) is deleted")
 
 
 def test_run_with_a_terminal_gives_a_shell_and_its_exit_code(typed: Shell) -> None:

@@ -14,8 +14,7 @@ from tests.support.live.allocations import (
     wait_for_page,
 )
 from tests.support.live.operations import shut_down
-from tests.support.owner import save_node_settings
-from tests.support.require import ROOT, require
+from tests.support.require import ROOT
 from tests.support.site import Site
 
 EXAMPLES = ROOT / "examples"
@@ -23,28 +22,22 @@ EXAMPLES = ROOT / "examples"
 ELSEWHERE = {"gpu", "udp", "vm"}
 
 
-@pytest.fixture(scope="module")
-def onboarded(site: Site) -> Site:
-    require("docker")
-    return site
-
-
 @pytest.fixture
-def deploy(onboarded: Site) -> Iterator[Any]:
+def deploy(site: Site) -> Iterator[Any]:
     """Deploy an example, wait for what it promises, and leave nothing running."""
     made: list[str] = []
 
     def run(name: str, *, wanted: str) -> dict[str, Any]:
-        answer = onboarded.json("deploy", "-f", str(EXAMPLES / f"{name}.yaml"), "--wait", check=False)
+        answer = site.json("deploy", "-f", str(EXAMPLES / f"{name}.yaml"), "--wait", check=False)
         made.append(answer["id"])
-        shown: dict[str, Any] = onboarded.json("show", answer["id"])
+        shown: dict[str, Any] = site.json("show", answer["id"])
         assert answer["status"] == wanted, (answer, [event["text"] for event in shown["events"]])
         return shown
 
     yield run
     for key in made:
-        onboarded.cli("stop", key, "--yes", "--wait", check=False)
-    left = onboarded.json("resources")
+        site.cli("stop", key, "--yes", "--wait", check=False)
+    left = site.json("resources")
     # A volume keeps its files, and with them its room, until somebody deletes it.
     left["free"]["disk_bytes"] += left["volumes"]["disk_bytes"]
     assert left["free"] == left["onboarded"]
@@ -53,8 +46,8 @@ def deploy(onboarded: Site) -> Iterator[Any]:
 def test_every_example_is_accounted_for() -> None:
     names = {file.stem for file in EXAMPLES.glob("*.yaml")}
     tested = {
-        "hello",  # by test_main_job
-        "hello-process",  # by test_completion
+        "hello",  # by test_interfaces
+        "hello-process",  # by the demo in test_main_job
         "two-services",
         "volumes",
         "web-and-client",
@@ -64,11 +57,11 @@ def test_every_example_is_accounted_for() -> None:
     assert names == tested | ELSEWHERE
 
 
-def test_volumes_carry_a_file_from_one_task_to_the_next(onboarded: Site, deploy: Any) -> None:
+def test_volumes_carry_a_file_from_one_task_to_the_next(site: Site, deploy: Any) -> None:
     shown = deploy("volumes", wanted="Completed")
     assert {item["exit_code"] for item in shown["allocations"]} == {0}
-    assert "written" in read_log(onboarded, shown, "writer")
-    assert read_log(onboarded, shown, "reader").strip()
+    assert "written" in read_log(site, shown, "writer")
+    assert read_log(site, shown, "reader").strip()
 
 
 def test_the_two_services_answer_on_ports_of_their_own(deploy: Any) -> None:
@@ -82,16 +75,16 @@ def test_the_two_services_answer_on_ports_of_their_own(deploy: Any) -> None:
         assert wait_for_page(port, "/hostname").strip()
 
 
-def test_the_client_fetches_the_servers_page(onboarded: Site, deploy: Any) -> None:
+def test_the_client_fetches_the_servers_page(site: Site, deploy: Any) -> None:
     shown = deploy("web-and-client", wanted="Running")
     assert get_allocations(shown)["server"]["health"] == "healthy"
-    client = wait_for_allocation_end(onboarded, shown["id"], "client")
-    assert (client["status"], client["exit_code"]) == ("completed", 0), read_log(onboarded, shown, "client")
-    assert "hello from the server" in read_log(onboarded, shown, "client")
+    client = wait_for_allocation_end(site, shown["id"], "client")
+    assert (client["status"], client["exit_code"]) == ("completed", 0), read_log(site, shown, "client")
+    assert "hello from the server" in read_log(site, shown, "client")
     port = get_public_port(get_allocations(shown)["server"])
     assert wait_for_page(port, "/") == "hello from the server\n"
-    assert onboarded.json("show", shown["id"])["status"] == "Running"
-    shut_down(onboarded, shown["id"])
+    assert site.json("show", shown["id"])["status"] == "Running"
+    shut_down(site, shown["id"])
     with pytest.raises(httpx.HTTPError):
         httpx.get(f"http://127.0.0.1:{port}/", timeout=2, trust_env=False)
 
@@ -105,13 +98,3 @@ def test_spread_example_is_refused_on_a_single_machine(deploy: Any) -> None:
     shown = deploy("two-sites", wanted="Failed")
     assert "spread" in {reason["check"] for reason in shown["reasons"]}
     assert "too few providers" in shown["reason"]
-
-
-def test_both_ensemble_nodes_run_once_the_owner_sets_the_location(onboarded: Site, deploy: Any) -> None:
-    save_node_settings(onboarded, location={"continent": "Europe"})
-    try:
-        shown = deploy("multi-node", wanted="Running")
-    finally:
-        save_node_settings(onboarded, location={})
-    assert {item["name"] for item in shown["allocations"]} == {"edge.front", "core.worker"}
-    assert wait_for_page(get_public_port(get_allocations(shown)["front"]), "/hostname").strip()

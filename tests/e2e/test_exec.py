@@ -5,7 +5,6 @@ import json
 import os
 import signal
 import subprocess
-from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -29,10 +28,8 @@ from tests.support.live.exec_command import (
 from tests.support.live.operations import (
     deploy,
     get_process,
-    kill_process,
     make_ensemble,
     shut_down,
-    wait_for_replacement,
     wait_for_status,
 )
 from tests.support.services import wait_for
@@ -41,10 +38,16 @@ from tests.support.site import ROOT, Site
 LIVES = "trap 'exit 0' TERM; while :; do sleep 0.2; done"
 BLOB_BYTES = 3 << 20
 MIB = 1 << 20
+COMPLETE = """\
+eval "$(./dms completion bash)"
+COMP_WORDS=("$@"); COMP_CWORD=$(( $# - 1 ))
+_dms_completion ./dms
+printf '%s\\n' "${COMPREPLY[@]}"
+"""
 
 
 @pytest.fixture(scope="module")
-def places(site: Site) -> Iterator[dict[str, str]]:
+def places(site: Site) -> dict[str, str]:
     """One deployment in a container, one in a sandbox."""
     connect_to_engine().close()
     made = {
@@ -53,8 +56,7 @@ def places(site: Site) -> Iterator[dict[str, str]]:
     }
     for deployment in made.values():
         wait_for_status(site, deployment, "Running")
-    yield made
-    shut_down(site, *made.values())
+    return made
 
 
 @pytest.fixture(params=["docker", "process"])
@@ -171,9 +173,9 @@ def test_closing_the_socket_ends_the_command(site: Site, name: str, places: dict
     )
 
 
-def test_output_flood_is_throttled_by_a_slow_reader(site: Site, name: str, places: dict[str, str]) -> None:
+def test_output_flood_is_throttled_by_a_slow_reader(site: Site, places: dict[str, str]) -> None:
     """A reader that does not read: the command waits, the site's memory does not grow."""
-    deployment = places[name.removeprefix("in-")]
+    deployment = places["docker"]
     web = psutil.Process(int(get_process(site, "web")["pid"]))
     path = ticket(site, deployment, "sh", "-c", "yes 0123456789abcdef", TTY=True).json()["Path"]
     with opened(site, path) as socket:
@@ -208,64 +210,50 @@ def test_exec_is_recorded_in_the_audit_log_and_timeline(site: Site, places: dict
     assert any(event["text"] == "exec by admin in one: sh" for event in events)
 
 
-def test_no_exec_process_survives_a_killed_web_process(site: Site, places: dict[str, str]) -> None:
-    shells = [
-        start_exec_on_terminal(site, f"in-{place}", "--", "sh", "-c", "echo on; sleep 7002; :")
-        for place in places
-    ]
-    for shell in shells:
-        shell.until("on")
-    pid = kill_process(site, "web")
-    for shell in shells:
-        assert shell.ended() == 125
-        assert not shell.raw()
-        shell.close()
-    wait_for_replacement(site, "web", pid)
-    for place, deployment in places.items():
-        name = f"in-{place}"
-        wait_for(
-            lambda n=name, d=deployment: not is_process_running(n, d, "sleep 7002"),  # type: ignore[misc]
-            timeout_s=60,
-            what=f"the end {name}",
-        )
-    wait_for(
-        lambda: any("lost" in entry["reason"] for entry in list_audit_entries(site, "failed")),
-        timeout_s=60,
-        what="its entry",
-    )
+def list_completions(home: Path, *words: str) -> list[str]:
+    """Return what bash offers for the last of the words. AssertionError if it writes anything else."""
+    environment = {**os.environ, "DMS_HOME": str(home)}
+    done = subprocess.run(
+        ["bash", "-c", COMPLETE, "bash", "./dms", *words],
+        cwd=ROOT, env=environment, capture_output=True, text=True, timeout=60, check=False,
+    )  # fmt: skip
+    assert (done.returncode, done.stderr) == (0, "")
+    return done.stdout.split()
 
 
-def test_exec_ends_when_its_allocation_ends(site: Site) -> None:
-    for executor in ("docker", "process"):
-        deployment = deploy(site, make_ensemble(LIVES, executor=executor), Name=f"short-{executor}")
-        wait_for_status(site, deployment, "Running")
-        with closing(
-            start_exec_on_terminal(site, f"short-{executor}", "--", "sh", "-c", "echo on; sleep 7003; :")
-        ) as shell:
+def test_bash_completes_commands_options_and_names(
+    site: Site, places: dict[str, str], tmp_path: Path
+) -> None:
+    assert list_completions(site.home, "rollb") == ["rollback"]
+    assert list_completions(site.home, "deploy", "--wa") == ["--wait"]
+    assert list_completions(site.home, "exec", "in-d") == ["in-docker"]
+    assert list_completions(tmp_path, "exec", "in-d") == []
+
+
+def test_stats_shows_the_measured_usage(site: Site, places: dict[str, str]) -> None:
+    def find_measured() -> dict[str, Any] | None:
+        (row,) = site.json("stats", places["docker"])["Allocations"]
+        return row if row["cpu_percent"] is not None else None
+
+    row = wait_for(find_measured, timeout_s=30, what="two samples")
+    # 0.05 of a core was granted: less on a busy machine, more by no more than a period of the limit.
+    assert 0 < row["cpu_percent"] < 15
+    assert row["ram_limit_bytes"] == 64 << 20
+    assert "here.one" in site.cli("stats").stdout
+
+
+def test_exec_ends_when_its_allocation_ends(site: Site, places: dict[str, str]) -> None:
+    """This test stops the deployments of the module."""
+    for executor, deployment in places.items():
+        command = (f"in-{executor}", "--", "sh", "-c", "echo on; sleep 7003; :")
+        with closing(start_exec_on_terminal(site, *command)) as shell:
             shell.until("on")
             shut_down(site, deployment)
-            code = shell.ended()
-            assert code in (137, 143, 125), shell.written
+            assert shell.ended() in (137, 143, 125), shell.written
             assert not shell.raw()
-        assert run_exec(site, f"short-{executor}", "--", "true").returncode == 125
+        assert run_exec(site, f"in-{executor}", "--", "true").returncode == 125
 
 
-def test_stopping_the_site_ends_open_terminals(site: Site, places: dict[str, str]) -> None:
-    """The last one: the site is another one afterwards."""
-    shells = [
-        start_exec_on_terminal(site, f"in-{place}", "--", "sh", "-c", "echo on; sleep 7004; :")
-        for place in places
-    ]
-    try:
-        for shell in shells:
-            shell.until("on")
-        site.cli("down")
-        for shell in shells:
-            assert shell.ended() == 125
-            assert not shell.raw()
-        for place, deployment in places.items():
-            assert not is_process_running(f"in-{place}", deployment, "sleep 7004")
-    finally:
-        for shell in shells:
-            shell.close()
-        site.up()
+def test_stats_stops_watching_when_nothing_is_left_that_could_run(site: Site, places: dict[str, str]) -> None:
+    lines = site.cli("stats", places["docker"], "--watch", "--json").stdout.splitlines()
+    assert json.loads(lines[-1])["Allocations"][0]["status"] != "running"

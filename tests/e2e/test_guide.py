@@ -19,6 +19,7 @@ from tests.support.guide import (
 from tests.support.live.operations import free_the_disk, onboard_when_free, remove_all_work
 from tests.support.live.timers import QUICK_TIMERS
 from tests.support.require import ROOT, require
+from tests.support.rotation import rotate
 from tests.support.site import Site, running_site
 
 IS_RECORDING = os.environ.get("RECORD_GUIDE") == "1"
@@ -90,7 +91,9 @@ def run_command(site: Site, folder: Path, line: str) -> str:
     return clean_output(process.stdout, replacements)
 
 
-@pytest.mark.parametrize("pages", group_pages(), ids=lambda pages: pages[0].stem)
+@pytest.mark.parametrize(
+    "pages", rotate(group_pages(), 3, others=pytest.mark.soak), ids=lambda pages: pages[0].stem
+)
 def test_the_commands_of_the_guide_work_in_their_order(site: Site, tmp_path: Path, pages: list[Path]) -> None:
     (tmp_path / BIN).mkdir(parents=True)
     (tmp_path / BIN / "dms").symlink_to(ROOT / "dms")
@@ -119,7 +122,7 @@ def test_the_commands_of_the_guide_work_in_their_order(site: Site, tmp_path: Pat
         pytest.fail("\n".join([*mismatches, "If that is intended, repeat this test with RECORD_GUIDE=1."]))
 
 
-@pytest.mark.parametrize("words", BROKEN)
+@pytest.mark.parametrize("words", rotate(list(BROKEN), 1, others=pytest.mark.soak))
 def test_broken_deployment_prints_the_documented_error_and_apply_fixes_it(
     site: Site, tmp_path: Path, words: str
 ) -> None:

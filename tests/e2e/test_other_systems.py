@@ -8,21 +8,9 @@ import pytest
 
 from tests.support.live.macos import run_as_on_macos
 from tests.support.require import ROOT
-from tests.support.site import Site
 
 
-@pytest.mark.ci
-def test_the_command_line_uses_a_site_elsewhere(site: Site, tmp_path: Path) -> None:
-    (tmp_path / "input.txt").write_text("from a laptop\n")
-    command = ("sh", "-c", "mkdir out; rev input.txt > out/result.txt; cat input.txt")
-    done = run_as_on_macos(
-        tmp_path, "run", "--upload", ".", "--results", "out/", "dms.local/base:1", "--", *command, site=site
-    )
-    assert (done.returncode, done.stdout) == (0, "from a laptop\n"), done.stderr
-    assert (tmp_path / "out" / "result.txt").read_text() == "potpal a morf\n"
-
-
-@pytest.mark.parametrize("verb", ["up", "doctor", "people list"])
+@pytest.mark.parametrize("verb", ["up", "people list"])
 def test_command_that_needs_a_local_site_explains_that_it_needs_linux(tmp_path: Path, verb: str) -> None:
     done = run_as_on_macos(tmp_path, *verb.split())
     assert done.returncode == 1

@@ -19,12 +19,14 @@ HELLO = "/public/hello"
 LIST = "/dms/node/deployment/list"
 PRUNE = "/dms/node/deployment/prune"
 ONBOARDED = "/dms/node/onboarding/status"
+WITHOUT_SCRYPT = "import hashlib; del hashlib.scrypt; from dmsweb.cli.main import main; main()"
 
 
 @pytest.fixture(scope="module")
 def site() -> Iterator[Site]:
     """A site of the module's own: its log is altered, and its accounts are counted."""
-    with running_site() as running:
+    # Commands wait for it however busy it is, and so never unlock the keystore themselves.
+    with running_site({"DMS_HELD_KEY_TIMEOUT_S": "60"}) as running:
         yield running
 
 
@@ -191,6 +193,26 @@ def test_user_context_is_created_automatically(site: Site) -> None:
     held = dms(site, "cap", "list", "-c", "user")
     assert (held["did"]["uri"], held["contexts"]) == (sent["from"]["did"]["uri"], ["dms", "user"])
     assert [item["name"] for item in dms(site, "key", "list")["items"]] == ["dms", "user"]
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ("cap", "grant", "did:key:z6MkhaXgBZDvotDkL5257faiztiGiC2QtKLGpbnnEGta2doK", "/dms/node/peers"),
+        ("people", "add", "erna"),
+        ("actor", "msg", "/public/hello", "--context", "dms"),
+    ],
+    ids=lambda words: " ".join(words[:2]),
+)
+def test_commands_use_the_running_site_to_sign_without_scrypt(site: Site, words: tuple[str, ...]) -> None:
+    done = subprocess.run(
+        [sys.executable, "-P", "-c", WITHOUT_SCRYPT, *words],
+        env={**os.environ, **site.environment, "DMS_HOME": str(site.home)},
+        capture_output=True,
+        text=True,
+        timeout=120,
+    )
+    assert done.returncode == 0, (done.stdout, done.stderr)
 
 
 def test_audit_verify_detects_a_tampered_entry(site: Site, eve: dict[str, Any]) -> None:

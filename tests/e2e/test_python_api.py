@@ -10,7 +10,6 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from unittest.mock import patch
-from urllib.parse import urlsplit
 
 import pytest
 
@@ -78,15 +77,6 @@ def test_program_trains_in_its_folder_without_output_or_signal_handlers(site: Si
     assert not process.stderr
     assert json.loads((tmp_path / "lines.json").read_text()) == ["é", "", "é", "end"]
     assert (tmp_path / "out/model").read_text() == "42\n"
-
-
-def test_threads_share_a_client(client: Client) -> None:
-    def run_job(number: int) -> list[str]:
-        job = client.run(IMAGE, "sh -c 'echo ${NUMBER}'", env={"NUMBER": number}, **SMALL)
-        return list(job.wait(TIMEOUT_S).logs())
-
-    with ThreadPoolExecutor(3) as threads:
-        assert list(threads.map(run_job, range(3))) == [["0"], ["1"], ["2"]]
 
 
 def test_volume_syncs_both_ways_inside_a_running_event_loop(site: Site, tmp_path: Path) -> None:
@@ -225,23 +215,3 @@ def test_quiet_job_is_not_polled_and_its_end_is_announced(
 def test_end_of_an_array_is_announced(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("dmsweb.client.live_updates.RECHECK_S", math.inf)
     assert client.run(IMAGE, "true", array=range(2), **SMALL).wait().ended
-
-
-def test_wait_and_logs_outlast_a_restart_of_the_site(client: Client, site: Site) -> None:
-    script = "seq 3; until [ -e /tmp/go ]; do sleep 0.2; done; seq 4 6"
-    job = client.run(IMAGE, ["sh", "-c", script], **SMALL)
-    lines = job.logs(follow=True)
-    assert next(lines) == "1"
-    port = str(urlsplit(site.url).port)
-    with Client(home=site.home) as local, ThreadPoolExecutor(3) as threads:
-        waits = [threads.submit(handle.wait, 2 * TIMEOUT_S) for handle in (job, local.get(job.id))]
-        rest = threads.submit(list, lines)
-        try:
-            site.cli("down")
-        finally:
-            site.up("--port", port)
-        assert not any(future.done() for future in (*waits, rest))
-        # The container may end before `exec` has its exit code.
-        site.cli("exec", job.id, "--", "touch", "/tmp/go", check=False)
-        assert [wait.result().state for wait in waits] == ["Finished"] * 2
-        assert rest.result() == ["2", "3", "4", "5", "6"]

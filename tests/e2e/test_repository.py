@@ -1,12 +1,10 @@
-"""A Git repository stands in place of a folder: for `run`, in an ensemble and a compose file, and on the page."""
+"""A Git repository stands in place of a folder: for `run`, and in a compose file."""
 
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from playwright.sync_api import expect
 
-from tests.e2e.browser import Visitor, wait_for_deployment_page
 from tests.support.git_server import run_git, serve_repositories
 from tests.support.live.operations import (
     IMAGE,
@@ -50,18 +48,4 @@ def test_a_compose_file_builds_from_a_repository(site: Site, address: str, tmp_p
     wait_for_status(site, key, "Running")
     assert site.cli("exec", key, "--", "cat", "/made").stdout == "trained from git\n"
     wait_for_built_image(site, "-web")
-    shut_down(site, key)  # the next test needs the whole offer
-
-
-def test_the_page_fetches_a_repository(window: Visitor, address: str) -> None:
-    page = window.open("/deployments/new/")
-    page.get_by_label("Image", exact=True).fill("dms.local/base:1")
-    page.get_by_text("More options").click()
-    page.get_by_label("Address of a Git repository").fill(address)
-    page.get_by_role("button", name="Fetch").click()
-    expect(page.locator("#folder-state")).to_contain_text("is at /work in the container")
-    page.get_by_label("Command").fill("sh train.sh")
-    page.get_by_role("button", name="Deploy", exact=True).click()
-    made = wait_for_deployment_page(page)
-    wait_for_status(window.site, made, "Completed")
-    assert window.site.cli("logs", made).stdout == "trained from git\n"
+    shut_down(site, key)

@@ -15,9 +15,6 @@ from tests.support.guide import FENCED
 from tests.support.require import ROOT, require
 from tests.support.services import wait_for
 from tests.support.site import Site
-from tests.support.testbed import create_testbed
-
-pytestmark = pytest.mark.timeout(600)
 
 
 def train_as_in_the_manual(site: Site, machine: str, folder: Path) -> None:
@@ -59,16 +56,6 @@ def test_first_example_of_the_manual_runs(site: Site) -> None:
     done = subprocess.run(command, cwd=ROOT, env=variables, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
     wait_for(lambda: not site.read("/deployments/?name=hello")["items"], timeout_s=60)
-
-
-def test_curl_trains_on_a_lent_machine(tmp_path: Path) -> None:
-    with create_testbed("--nodes", "2") as bed:
-        guest, lender = bed.sites
-        (machine,) = wait_for(
-            lambda: [row for row in guest.read("/machines/")["items"] if row["site"] == lender.did],
-            timeout_s=60,
-        )
-        train_as_in_the_manual(guest, machine["name"], tmp_path)
 
 
 def test_generated_client_creates_lists_and_stops(

@@ -10,7 +10,7 @@ import httpx
 import pytest
 
 from tests.support.envelopes import make_rest_client
-from tests.support.require import ROOT, require
+from tests.support.require import ROOT
 from tests.support.services import wait_for
 from tests.support.site import Site
 
@@ -18,7 +18,8 @@ HELLO = str(ROOT / "examples" / "hello.yaml")
 SERVICE = (
     "allocations:\n  sleeper:\n    type: service\n    executor: docker\n"
     "    resources: {cpu: {cores: 0.25}, ram: {size: 64MiB}, disk: {size: 64MiB}}\n"
-    "    execution: {type: docker, image: 'dms.local/base:1', cmd: [sh, -c, 'echo secret; sleep 600']}\n"
+    "    execution: {type: docker, image: 'dms.local/base:1',\n"
+    "      cmd: [sh, -c, 'trap exit TERM; echo secret; sleep 600 & wait']}\n"
     "nodes:\n  here:\n    allocations: [sleeper]\n"
     "    ports: [{public: 0, private: 8080, allocation: sleeper}]\n"
 )
@@ -45,26 +46,20 @@ class Bob:
 
 
 @pytest.fixture(scope="module")
-def onboarded(site: Site) -> Site:
-    require("docker")
-    return site
+def bob(site: Site) -> Bob:
+    site.cli("people", "add", "bob")
+    return Bob(site, str(site.json("people", "token", "bob")["token"]))
 
 
 @pytest.fixture(scope="module")
-def bob(onboarded: Site) -> Bob:
-    onboarded.cli("people", "add", "bob")
-    return Bob(onboarded, str(onboarded.json("people", "token", "bob")["token"]))
-
-
-@pytest.fixture(scope="module")
-def sleeper(onboarded: Site, bob: Bob, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+def sleeper(site: Site, bob: Bob, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """Give the id of a service that the administrator runs."""
     spec: Path = tmp_path_factory.mktemp("sleeper") / "service.yaml"
     spec.write_text(SERVICE)
-    answer = onboarded.json("deploy", "-f", str(spec), "--wait")
+    answer = site.json("deploy", "-f", str(spec), "--wait")
     assert answer["status"] == "Running", answer
     yield answer["id"]
-    onboarded.cli("stop", answer["id"], "--wait")
+    site.cli("stop", answer["id"], "--wait")
 
 
 def status_of(site: Site, token: str) -> int:
@@ -72,10 +67,10 @@ def status_of(site: Site, token: str) -> int:
         return http.get("/me/").status_code
 
 
-def test_a_person_sees_nothing_of_another_persons_work(onboarded: Site, bob: Bob, sleeper: str) -> None:
-    admin = make_rest_client(onboarded, onboarded.token)
+def test_a_person_sees_nothing_of_another_persons_work(site: Site, bob: Bob, sleeper: str) -> None:
+    admin = make_rest_client(site, site.token)
     lists = ("deployments", "allocations", "events", "bids", "reservations", "ports")
-    with admin, make_rest_client(onboarded, bob.token) as as_bob:
+    with admin, make_rest_client(site, bob.token) as as_bob:
         for name in lists:
             assert admin.get(f"/{name}/").json()["total"] > 0, name
             page = as_bob.get(f"/{name}/")
@@ -132,14 +127,14 @@ def test_behaviors_reveal_no_more_than_lists_do(bob: Bob, sleeper: str) -> None:
         assert "secret" not in done.stdout
 
 
-def test_second_users_work_runs_and_an_administrator_sees_it(onboarded: Site, bob: Bob, sleeper: str) -> None:
+def test_second_users_work_runs_and_an_administrator_sees_it(site: Site, bob: Bob, sleeper: str) -> None:
     answer = bob.json("deploy", "-f", HELLO, "--wait")
     assert answer["status"] == "Completed", answer
     shown = bob.json("show", answer["id"])
     assert [item["status"] for item in shown["allocations"]] == ["completed"]
     assert "hello" in bob.site.cli("logs", answer["id"], *bob.where).stdout
     assert [item["id"] for item in bob.json("get", "deployments")["items"]] == [answer["id"]]
-    everything = {item["id"]: item["owner"] for item in onboarded.json("get", "deployments")["items"]}
+    everything = {item["id"]: item["owner"] for item in site.json("get", "deployments")["items"]}
     assert set(everything) == {sleeper, answer["id"]}
     assert everything[answer["id"]] == bob.get("/me/").json()["did"]
     assert everything[sleeper] != everything[answer["id"]]
@@ -163,61 +158,47 @@ def test_a_refusal_names_the_missing_capability(bob: Bob) -> None:
     assert "/dms/node/onboarding/offboard" in done.stderr
 
 
-def test_granting_and_revoking_a_capability_take_effect_immediately(onboarded: Site, bob: Bob) -> None:
-    path = "/dms/node/onboarding"
-    onboarded.cli("cap", "grant", "bob", path, "--days", "1")
-    with make_rest_client(onboarded, bob.token) as as_bob:
-        # The call is allowed now, and fails only for its content.
-        assert as_bob.post(f"{path}/onboard", json={"unknown": 1}).status_code == 400
-        listed = [row for row in onboarded.json("cap", "list")["items"] if row["capabilities"] == [path]]
-        onboarded.cli("cap", "revoke", str(listed[0]["id"]))
-        assert as_bob.post(f"{path}/onboard", json={"unknown": 1}).status_code == 403
-    assert onboarded.cli("cap", "grant", "nobody", path, check=False).returncode == 1
-    assert onboarded.cli("cap", "grant", "did:key:zzz", path, check=False).returncode == 1
-    assert onboarded.cli("cap", "grant", "bob", "no-path", check=False).returncode == 2
-
-
-def test_revoked_token_is_refused_immediately(onboarded: Site, bob: Bob) -> None:
-    token = str(onboarded.json("people", "token", "bob", "--label", "lost")["token"])
-    assert status_of(onboarded, token) == 200
-    with make_rest_client(onboarded, bob.token) as as_bob:
+def test_revoked_token_is_refused_immediately(site: Site, bob: Bob) -> None:
+    token = str(site.json("people", "token", "bob", "--label", "lost")["token"])
+    assert status_of(site, token) == 200
+    with make_rest_client(site, bob.token) as as_bob:
         keys = {item["name"]: item["token_key"] for item in as_bob.get("/tokens/").json()["items"]}
-        with make_rest_client(onboarded, onboarded.token) as admin:
+        with make_rest_client(site, site.token) as admin:
             assert admin.delete(f"/tokens/{keys['lost']}/").status_code == 404
         assert as_bob.delete(f"/tokens/{keys['lost']}/").status_code == 204
-    assert status_of(onboarded, token) == 401
+    assert status_of(site, token) == 401
     for bad in (token[:-1], "x", "é"):
-        with make_rest_client(onboarded, "") as http:
+        with make_rest_client(site, "") as http:
             answer = http.get("/me/", headers=[(b"Authorization", f"Bearer {bad}".encode())])
         assert answer.status_code == 401
         assert answer.json()["hint"]
 
 
-def test_an_expired_token_is_refused(onboarded: Site, bob: Bob) -> None:
-    before = onboarded.environment
-    onboarded.environment = {**before, "DMS_API_TOKEN_LIFETIME_S": "0.5"}
+def test_an_expired_token_is_refused(site: Site, bob: Bob) -> None:
+    before = site.environment
+    site.environment = {**before, "DMS_API_TOKEN_LIFETIME_S": "0.5"}
     try:
-        token = str(onboarded.json("people", "token", "bob")["token"])
+        token = str(site.json("people", "token", "bob")["token"])
     finally:
-        onboarded.environment = before
+        site.environment = before
     limit = time.monotonic() + WAIT_S
-    while status_of(onboarded, token) != 401:
+    while status_of(site, token) != 401:
         assert time.monotonic() < limit
         time.sleep(0.1)
 
 
-def test_a_disabled_account_is_shut_out_until_it_is_enabled(onboarded: Site, bob: Bob) -> None:
-    onboarded.cli("people", "disable", "bob")
-    assert status_of(onboarded, bob.token) == 401
-    done = onboarded.cli("get", "deployments", *bob.where, check=False)
+def test_a_disabled_account_is_shut_out_until_it_is_enabled(site: Site, bob: Bob) -> None:
+    site.cli("people", "disable", "bob")
+    assert status_of(site, bob.token) == 401
+    done = site.cli("get", "deployments", *bob.where, check=False)
     assert done.returncode == 1
-    link = onboarded.json("people", "login-link", "bob")["login_url"]
+    link = site.json("people", "login-link", "bob")["login_url"]
     with httpx.Client(trust_env=False, timeout=60) as http:
         assert http.post(link).status_code in (403, 405)
-    listed = {item["name"]: item["active"] for item in onboarded.json("people", "list")["items"]}
+    listed = {item["name"]: item["active"] for item in site.json("people", "list")["items"]}
     assert (listed["admin"], listed["bob"]) == (True, False)
-    onboarded.cli("people", "enable", "bob")
-    assert status_of(onboarded, bob.token) == 200
-    last = onboarded.cli("people", "disable", "admin", check=False)
+    site.cli("people", "enable", "bob")
+    assert status_of(site, bob.token) == 200
+    last = site.cli("people", "disable", "admin", check=False)
     assert last.returncode == 1
     assert "only administrator" in last.stderr

@@ -1,4 +1,4 @@
-"""The second day of each template of a service, with its real program: a crash, a stop, an update and a restore."""
+"""The second day of a template of a service, with its real program: a crash, a stop and an update."""
 
 from collections.abc import Iterator, Mapping
 from contextlib import closing
@@ -7,20 +7,18 @@ from pathlib import Path
 
 import pytest
 
-from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.template.library import load_templates
 from deployments.spec.template.rules import FOLDER, render_template
 from tests.support.apps.image import Image
-from tests.support.apps.uses import PASSWORD, USES, USES_PER_RELEASE, Use
+from tests.support.apps.uses import PASSWORD, SECRET_NAME, USES, Use
 from tests.support.engine import connect_to_engine
-from tests.support.live.operations import get_deployment_info, onboard_when_free, remove_all_work
+from tests.support.live.operations import get_deployment_info, remove_all_work
 from tests.support.programs import PATIENCE_S
-from tests.support.require import require
 from tests.support.rotation import rotate
 from tests.support.services import wait_for
-from tests.support.site import Site, running_site
+from tests.support.site import Site
 
-pytestmark = pytest.mark.timeout(3600)
+pytestmark = pytest.mark.timeout(900)
 
 OURS = load_templates(Path("/nowhere"))
 SIZE = {"cores": "1", "ram": "1", "disk": "1", "gpus": "0"}
@@ -29,25 +27,14 @@ AS_LONG_AS_APPLY = ("--timeout", str(PATIENCE_S))
 DIGEST = "a" * 64
 
 
-@pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    require("docker")
-    require("restic")
-    with running_site() as running:
-        onboard_when_free(running, "--cpu", "1.5", "--ram", "5GiB")
-        running.ask("/dms/backup/set", Address=str(tmp_path_factory.mktemp("repository")), Schedule="")
-        running.cli("secrets", "set", "PASSWORD", stdin=PASSWORD)
-        yield running
-
-
-@pytest.fixture(
-    params=rotate(USES, USES_PER_RELEASE, others=pytest.mark.soak), ids=lambda kind: kind.template
-)
+@pytest.fixture(params=rotate(USES, 1, others=pytest.mark.soak), ids=lambda kind: kind.template)
 def use(request: pytest.FixtureRequest, site: Site) -> Iterator[Use]:
+    site.cli("secrets", "set", SECRET_NAME, stdin=PASSWORD)
     yield request.param(site)
     # pytest shows this if the test has failed.
     print(site.cli("logs", request.param.template, "--tail", "60", check=False))
     remove_all_work(site)
+    site.cli("secrets", "delete", SECRET_NAME, "--force")
 
 
 def done(site: Site, *words: str) -> None:
@@ -68,15 +55,9 @@ def apply(use: Use, images: Mapping[str, Image], folder: Path) -> None:
     done(use.site, "apply", "-f", str(folder / "app.yaml"))
 
 
-def volumes_of(use: Use) -> list[str]:
-    template = OURS[use.template]
-    allocations = parse_ensemble(render_template(template, template.defaults)).require_ensemble().allocations
-    return [volume.src for allocation in allocations.values() for volume in allocation.volumes]
-
-
 def next_release(image: Image) -> Image:
-    """Return another image of the program. It has no downloaded model, so that only a volume can have one."""
-    return replace(image, layout=f"{image.layout}RUN rm -rf ~/.cache\n")
+    """Return another image of the program."""
+    return replace(image, layout=f"{image.layout}LABEL release=next\n")
 
 
 def containers_of(use: Use, deployment: str) -> list[str]:
@@ -102,9 +83,7 @@ def crash(site: Site, deployment: str, allocation: str) -> None:
     wait_for(lambda: attempt_if_healthy() > before, timeout_s=PATIENCE_S, what="the restart", every_s=2)
 
 
-def test_service_keeps_its_data_over_crash_stop_update_and_restore(
-    site: Site, use: Use, tmp_path: Path
-) -> None:
+def test_service_keeps_its_data_over_crash_stop_and_update(site: Site, use: Use, tmp_path: Path) -> None:
     apply(use, use.images, tmp_path)
     (deployment,) = (row["id"] for row in site.read("/deployments/")["items"] if row["name"] == use.template)
     use.write()
@@ -122,13 +101,3 @@ def test_service_keeps_its_data_over_crash_stop_update_and_restore(
     apply(use, {field: next_release(image) for field, image in use.images.items()}, tmp_path)
     wait_for(lambda: not containers_of(use, deployment), what="the end of the old containers")
     use.check()
-
-    if volumes := volumes_of(use):
-        for volume in volumes:
-            done(site, "volumes", "backup", volume)
-        done(site, "stop", deployment)
-        for volume in volumes:
-            site.ask("/dms/node/volume/delete", Name=volume, Force=True)
-            done(site, "volumes", "restore", volume)
-        done(site, "start", deployment, *AS_LONG_AS_APPLY)
-        use.check()

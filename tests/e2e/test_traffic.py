@@ -27,7 +27,9 @@ def test_port_taken_on_the_host_is_refused_with_its_number(site: Site) -> None:
         port = find_free_port()
         taken.bind(("0.0.0.0", port))
         taken.listen()
-        tree = operations.make_ensemble("sleep 600", ports=[{"public": port, "private": 80}])
+        tree = operations.make_ensemble(
+            "trap exit TERM; sleep 600 & wait", ports=[{"public": port, "private": 80}]
+        )
         shown = operations.wait_for_status(site, operations.deploy(site, tree), "Failed")
         assert shown["Allocations"] == []
         assert "no machine fits" in shown["Reason"] and str(port) in shown["Reason"]

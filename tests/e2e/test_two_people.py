@@ -1,6 +1,7 @@
 """Two people on one site: a share takes over no name, and nobody takes all of a supply."""
 
 import json
+import os
 import select
 import socket
 from collections.abc import Iterator
@@ -12,20 +13,26 @@ from urllib.parse import urlsplit
 
 import httpx
 import pytest
-from playwright.sync_api import Browser, expect
+from docker import DockerClient
 from websockets.sync.client import connect
 from websockets.typing import Origin
 
-from tests.e2e.browser import log_in, open_window
 from tests.support.engine import connect_to_engine
-from tests.support.live.operations import deploy, make_ensemble, onboard_when_free, shut_down, wait_for_status
+from tests.support.live.operations import (
+    IMAGE,
+    deploy,
+    make_ensemble,
+    onboard_when_free,
+    shut_down,
+    wait_for_status,
+)
 from tests.support.live.timers import QUICK_TIMERS
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 
 SMALL = {"DMS_OPEN_CONNECTIONS_MAX": "8", "DMS_LOG_FOLLOWERS_MAX": "2", "DMS_UPLOADS_AT_ONCE": "2"}
 # The port takes connections and never answers.
-SERVES = "echo {0} | tee /tmp/who; nc -ll -p 7000 -e sleep 600"
+SERVES = "trap exit TERM; echo {0} | tee /tmp/who; nc -ll -p 7000 -e sleep 600 & wait"
 
 
 @dataclass
@@ -51,7 +58,7 @@ class Two:
 @pytest.fixture(scope="module")
 def two() -> Iterator[Two]:
     connect_to_engine().close()
-    with running_site(QUICK_TIMERS | SMALL) as site:
+    with running_site(QUICK_TIMERS | SMALL | {"DMS_FOREIGN_CHECK_S": "2"}) as site:
         onboard_when_free(site)
         site.cli("people", "add", "bob", "--role", "deployer")
         own = deploy(site, make_ensemble(SERVES.format("admin")), Name="reports")
@@ -84,23 +91,6 @@ def test_stats_and_the_completion_name_the_owner_of_another_deployment(two: Two)
     asked = {"_DMS_COMPLETE": "bash_complete", "COMP_WORDS": "dms logs bob/re", "COMP_CWORD": "2"}
     shell = replace(two.site, environment={**two.site.environment, **asked})
     assert shell.cli().stdout.split() == ["plain,bob/reports"]
-
-
-def test_recipient_leaves_a_share_by_command_and_by_button(two: Two, browser: Browser) -> None:
-    site = two.site
-    site.cli("share", "reports", "bob")
-    left = site.cli("--url", site.url, "--token", two.bob, "share", "admin/reports", "--leave")
-    assert "admin/reports is no longer shared with you" in left.stdout
-    two.ask(two.bob, "share", ID="reports", With="admin", Level="see")
-    with open_window(browser, site) as window:
-        log_in(window)
-        page = window.open("/deployments/bob/reports/")
-        page.get_by_label("More actions").click()
-        page.get_by_role("button", name="Leave", exact=True).click()
-        assert window.violations() == []
-        page.get_by_role("button", name="Leave it").click()
-        expect(page.get_by_text("bob/reports is no longer shared with you")).to_be_visible()
-    assert two.ask(two.bob, "share", ID="reports")["Shared"] == []
 
 
 def test_one_user_cannot_take_all_log_follower_slots(two: Two) -> None:
@@ -161,3 +151,26 @@ def test_visitors_and_one_user_cannot_take_all_connections(two: Two) -> None:
         assert all("opened" in opened(two.bob) for _ in range(4))
         assert opened(two.bob)["error"]["setting"] == "DMS_OPEN_CONNECTIONS_MAX"
         assert "opened" in opened(site.token)
+
+
+def test_recipient_leaves_a_share(two: Two) -> None:
+    site = two.site
+    site.cli("share", "reports", "bob")
+    left = site.cli("--url", site.url, "--token", two.bob, "share", "admin/reports", "--leave")
+    assert "admin/reports is no longer shared with you" in left.stdout
+    assert two.ask(site.token, "share", ID="reports")["Shared"] == []
+
+
+def test_container_of_neither_person_is_listed_as_read_only(two: Two, docker_client: DockerClient) -> None:
+    name = f"stranger-of-e2e-{os.getpid()}"
+
+    def find_rows() -> list[dict[str, Any]]:
+        rows = two.site.ask("/dms/node/container/list")["Containers"]
+        return [row for row in rows if row["Name"] == name and row["Running"]]
+
+    container = docker_client.containers.run(IMAGE, ["sleep", "1000"], detach=True, name=name)
+    try:
+        (row,) = wait_for(find_rows, timeout_s=30, what="the external container")
+    finally:
+        container.remove(force=True)
+    assert (row["ReadOnly"], row["Image"]) == (True, IMAGE)

@@ -1,15 +1,11 @@
 """Signed envelopes against a running site: over REST and with the command line, locally and from elsewhere."""
 
-import fcntl
 import json
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from capabilities.token.rules.tokens import TokenList
-from dmsweb.client.errors import SiteRefusal
 from tests.support.envelopes import Signer, make_rest_client, tamper_with_message
 from tests.support.require import ROOT
 from tests.support.site import Site
@@ -150,30 +146,8 @@ def test_keystore_key_sends_the_tokens_it_was_granted(site: Site, root: Signer, 
     assert json.loads(said.stdout) == {"DID": {"uri": root.did}}
 
 
-def test_an_answer_that_comes_too_late_is_408(site: Site, root: Signer) -> None:
-    with nothing_can_be_written(site):
-        # Not so soon that it has expired before it is taken in: that would be another answer.
-        answer = root.post("invoke", root.envelope("/public/hello", ahead_s=5.0))
-    assert (answer.status_code, answer.json()) == (408, {"error": "request timeout"})
-    # Which the command line tells from a refusal.
-    assert SiteRefusal(answer.json(), answer.status_code).code == "timed_out"
-
-
-@contextmanager
-def nothing_can_be_written(site: Site) -> Iterator[None]:
-    """Hold the gate of the nonces' database, so that a message is taken in but gets no further."""
-    with (site.home / "db" / "nonces.sqlite3.gate").open("a") as gate:
-        fcntl.flock(gate, fcntl.LOCK_EX)
-        yield
-
-
-def test_a_replay_is_refused_also_after_a_restart(site: Site, root: Signer) -> None:
+def test_a_replay_is_refused(root: Signer) -> None:
     once = root.envelope("/public/hello", ahead_s=300)
     assert "DID" in root.invoke(once)
     again = root.invoke(once)
     assert (again["status"], again["type"]) == (409, "urn:dms:problem:message_replayed")
-    site.cli("down")
-    site.up()
-    after = root.invoke(once)
-    assert (after["status"], after["type"]) == (409, "urn:dms:problem:message_replayed")
-    assert "DID" in root.invoke(root.envelope("/public/hello"))

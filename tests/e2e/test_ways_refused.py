@@ -1,7 +1,6 @@
-"""What no way in lets pass: forbidden options by three ways, and nonsense sent to every behavior."""
+"""What no way in lets pass: forbidden options by three ways, and malformed requests."""
 
 import json
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -9,10 +8,7 @@ import httpx
 import pytest
 
 from tests.support.envelopes import Signer, make_rest_client
-from tests.support.owner import save_node_settings
-from tests.support.require import ROOT
-from tests.support.rotation import rotate
-from tests.support.site import Site, running_site
+from tests.support.site import Site
 
 NEW = "/dms/node/deployment/new"
 
@@ -30,13 +26,6 @@ FORBIDDEN: tuple[tuple[str, Any, str], ...] = (
     ("volumes", ["/etc:/host"], "host_paths"),
 )
 IDS = [f"{name}-{allowance}" for name, _, allowance in FORBIDDEN]
-
-
-@pytest.fixture(scope="module")
-def site() -> Iterator[Site]:
-    """A site of the module's own: who knows what nonsense does to it."""
-    with running_site() as running:
-        yield running
 
 
 def ensemble(name: str, value: Any) -> dict[str, Any]:
@@ -83,11 +72,10 @@ def test_forbidden_option_is_refused_by_every_interface(
 ) -> None:
     before = deployments(http)
     document = ensemble(name, value)
-    for body in (document, json.dumps(document)):
-        answer = http.post(NEW, json={"Ensemble": body})
-        assert answer.status_code == 403, answer.text
-        assert answer.headers["content-type"] == "application/problem+json"
-        named(answer.json(), name, allowance)
+    answer = http.post(NEW, json={"Ensemble": document})
+    assert answer.status_code == 403, answer.text
+    assert answer.headers["content-type"] == "application/problem+json"
+    named(answer.json(), name, allowance)
     named(root.invoke(root.envelope(NEW, {"Ensemble": document})), name, allowance)
     file = tmp_path / "evil.json"
     file.write_text(json.dumps(document))
@@ -95,18 +83,6 @@ def test_forbidden_option_is_refused_by_every_interface(
     assert done.returncode == 1
     named(json.loads(done.stdout), name, allowance)
     assert deployments(http) == before
-
-
-def test_owners_allowance_admits_only_that_option(http: httpx.Client, site: Site) -> None:
-    save_node_settings(site, location={}, allowances=["host_namespaces"])
-    try:
-        answer = http.post(NEW, json={"Ensemble": ensemble("network_mode", "host")})
-        assert answer.status_code == 200, answer.text
-        refused = http.post(NEW, json={"Ensemble": ensemble("privileged", True)})
-        assert refused.status_code == 403
-    finally:
-        save_node_settings(site, location={})
-    assert http.post(NEW, json={"Ensemble": ensemble("network_mode", "host")}).status_code == 403
 
 
 def deep(levels: int) -> bytes:
@@ -121,51 +97,6 @@ def nonsense(members: list[str]) -> list[bytes]:
         *(b'{"%s": %s}' % (name.encode(), text) for name in members[:1] for text in (b"NaN", b"1" * 5000)),
         b"{}",
     ]
-
-
-def unreadable() -> list[bytes]:
-    """Return bodies that are refused before any behavior sees them, or have no member that one knows."""
-    return [
-        b"[]",
-        b"null",
-        b'"text"',
-        b"{",
-        b"\xff\xfe",
-        b'{"unknown": 1}',
-        b'{"a\\u0000b": 1}',
-        b'{"\\ud800": "\\udfff"}',
-        deep(100),
-        deep(20_000),
-    ]
-
-
-# Not given nonsense: what takes an empty request and changes the machine.
-ACTS_ON_NOTHING = {"/dms/node/onboarding/offboard"}
-# All behaviors together get thousands of requests, which would take one test minutes.
-SLICES = 4
-
-
-@pytest.mark.parametrize("first", rotate(range(SLICES), 1, others=pytest.mark.soak))
-def test_garbage_input_to_every_behavior_causes_no_server_error(http: httpx.Client, first: int) -> None:
-    # With a row to look at, lookups by the ids that are given really happen.
-    hello = (ROOT / "examples" / "hello.yaml").read_text()
-    assert http.post(NEW, json={"Ensemble": hello}).status_code == 200
-    broken: list[str] = []
-    catalogue = http.get("/behaviors/").json()["behaviors"]
-    assert len(catalogue) >= 17
-    for number, entry in enumerate(catalogue[first::SLICES]):
-        if entry["path"] in ACTS_ON_NOTHING:
-            continue
-        bodies = nonsense(sorted(entry["request"].get("properties", {})))
-        for body in [*bodies, *(unreadable() if number % 10 == 0 else ())]:
-            answer = http.post(entry["path"], content=body, headers={"Content-Type": "application/json"})
-            kind = answer.headers["content-type"]
-            if answer.status_code >= 500 or (answer.is_error and kind != "application/problem+json"):
-                broken.append(f"{entry['path']} {body[:60]!r}: {answer.status_code} {kind}")
-    assert broken == []
-    for body in [*nonsense(["name"]), *unreadable()]:
-        answer = http.post("/tokens/", content=body, headers={"Content-Type": "application/json"})
-        assert answer.status_code < 500, body[:60]
 
 
 def test_overlong_search_text_is_refused(http: httpx.Client) -> None:

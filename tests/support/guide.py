@@ -6,7 +6,7 @@ lacks, such as a second site, and are only checked for their options.
 
 To show a command's output, add an empty `text` block and record it. `-k PAGE` records fewer pages.
 
-    RECORD_GUIDE=1 .venv/bin/pytest -n0 tests/e2e/test_guide.py -k commands
+    RECORD_GUIDE=1 ./dms test --soak tests/e2e/test_guide.py -k commands
 """
 
 import re

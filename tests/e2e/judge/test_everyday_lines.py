@@ -11,6 +11,7 @@ from docker import APIClient
 
 from tests.e2e.judge.sides import PATIENCE_S
 from tests.support.require import require
+from tests.support.rotation import rotate
 from tests.support.site import Site
 from workers.images import base
 
@@ -139,14 +140,18 @@ def image_built_again(side):
 @pytest.mark.timeout(3 * PATIENCE_S)
 @pytest.mark.parametrize(
     "day",
-    [
-        chosen_services,
-        commands_inside,
-        exit_code,
-        exit_code_after_a_change,
-        files_elsewhere,
-        image_built_again,
-    ],
+    rotate(
+        [
+            chosen_services,
+            image_built_again,
+            files_elsewhere,
+            exit_code_after_a_change,
+            exit_code,
+            commands_inside,
+        ],
+        2,
+        others=pytest.mark.soak,
+    ),
 )
 def test_everyday_commands_behave_as_in_docker_compose(day, site, docker_client, tmp_path, monkeypatch):
     base.ensure_base_image(docker_client.api, timeout_s=PATIENCE_S)

@@ -1,4 +1,4 @@
-"""The programs in which people write code. None of them asks for news or updates."""
+"""The programs in which people write code. Neither asks for news or updates."""
 
 from tests.support.apps.image import Image, make_user_line
 from tests.support.apps.installed import Conda
@@ -27,18 +27,5 @@ CMD ["start-notebook.py"]
 """,
 )
 
-START_CODE_SERVER = '#!/bin/sh\nexec code-server --disable-telemetry --disable-update-check "$@"\n'
-CODE_SERVER = Image(
-    official="codercom/code-server:4.133.0",
-    contents=(Conda(("code-server=4.114.0",)),),
-    files={"/usr/bin/entrypoint.sh": START_CODE_SERVER},
-    layout=f"""{make_user_line("coder", 1000, 1000)}
-USER 1000
-WORKDIR /home/coder
-ENV USER=coder EXTENSIONS_GALLERY={{}}
-EXPOSE 8080
-ENTRYPOINT ["/usr/bin/entrypoint.sh", "--bind-addr", "0.0.0.0:8080", "."]
-""",
-)
 
 DEBIAN = Image(official="debian:13", layout='CMD ["bash"]\n')

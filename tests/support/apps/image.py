@@ -20,11 +20,6 @@ from workers.images import base_files
 PATH = "/opt/conda/bin:/opt/packages/bin:/usr/local/bin:/usr/bin:/bin"
 
 
-def make_compile_line(*modules: str) -> str:
-    """Return the line of a Dockerfile that compiles what these modules import. Else each container would do so."""
-    return f"RUN python3 -c 'import {', '.join(modules)}'"
-
-
 def make_user_line(name: str, uid: int, gid: int) -> str:
     """Return the line of a Dockerfile that adds a user with a home."""
     return (

@@ -1,4 +1,4 @@
-"""Programs and models from package registries, in a cache that all checkouts of a user share."""
+"""Programs from package registries, in a cache that all checkouts of a user share."""
 
 import fcntl
 import hashlib
@@ -11,26 +11,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import ClassVar
 
-from huggingface_hub import hf_hub_download
-
 from tests.support.programs import install
 from tests.support.require import require
 
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "dms-test-programs")
-MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
-MODEL_FILES = (
-    "config.json",
-    "generation_config.json",
-    "merges.txt",
-    "model.safetensors",
-    "special_tokens_map.json",
-    "tokenizer.json",
-    "tokenizer_config.json",
-    "vocab.json",
-)
 # The settings of pip, which uv does not read, may offer a build of this release without CUDA at a tenth of the size.
 TORCH = "torch==2.13.0"
-GGUF_FILE = "/models/smollm2-Q8_0.gguf"
 
 
 class Installed(ABC):
@@ -80,7 +66,7 @@ class Conda(Installed):
         _delete(folder, ("include", "share/doc", "share/man", "share/terminfo", *self.without))
 
 
-# The images of PyTorch, vLLM and Open WebUI have an older Python than a site, and `TORCH` has no wheel for the site's.
+# The image of PyTorch has an older Python than a site, and `TORCH` has no wheel for the site's.
 TORCH_PYTHON = Conda(("python=3.11", "libstdcxx"), without=("lib/python3.11/site-packages/*",))
 
 
@@ -121,33 +107,6 @@ class Wheels(Installed):
 
     def fill(self, folder: Path) -> None:
         _download_wheels(folder, find_python(self.packages), "--only-binary=:all:", *self.packages)
-
-
-@dataclass(frozen=True)
-class HubModel(Installed):
-    """A language model as the client of Hugging Face keeps it."""
-
-    place = "root/.cache/huggingface"
-    name: str = MODEL
-
-    def fill(self, folder: Path) -> None:
-        for file in MODEL_FILES:
-            hf_hub_download(self.name, file, cache_dir=folder / "hub")
-
-
-@dataclass(frozen=True)
-class Gguf(Installed):
-    """That model as `GGUF_FILE`, for llama.cpp and Ollama."""
-
-    place = "models"
-    source: HubModel = HubModel()
-    library: PyPI = PyPI(("gguf==0.19.0",))
-
-    def fill(self, folder: Path) -> None:
-        (snapshot,) = self.source.folder().glob("hub/*/snapshots/*")
-        python = ("env", f"PYTHONPATH={self.library.folder()}", sys.executable, "-P")
-        converter = Path(__file__).with_name("to_gguf.py")
-        install(folder, *python, str(converter), str(snapshot), Path(GGUF_FILE).name)
 
 
 def find_python(packages: tuple[str, ...]) -> str:

@@ -7,19 +7,6 @@ from tests.e2e.browser import Visitor
 from tests.support.rotation import choose_cases
 
 
-def check_page_layout(window: Visitor, name: str) -> None:
-    """Nothing is too wide or hard to read. Keep pictures where somebody wants to look at them (DMS_PICTURES)."""
-    for theme in ("light", "dark"):
-        window.page.emulate_media(color_scheme=theme)  # type: ignore[arg-type]
-        for width in (1440, 390):
-            window.page.set_viewport_size({"width": width, "height": 900})
-            assert window.overflow() <= 0
-            assert window.violations() == []
-            if folder := os.environ.get("DMS_PICTURES"):
-                window.page.screenshot(path=str(Path(folder) / f"{name}-{width}-{theme}.png"), full_page=True)
-    window.page.set_viewport_size({"width": 1440, "height": 900})
-
-
 def choose_windows() -> list[tuple[int, str]]:
     """Return widths with themes. Each width and each theme occurs, and the run's seed pairs them.
 
@@ -32,7 +19,7 @@ def choose_windows() -> list[tuple[int, str]]:
 
 
 def check_page_in_chosen_windows(window: Visitor, name: str) -> None:
-    """Check what `check_page_layout` does, for the widths and themes of `choose_windows`."""
+    """Check that nothing is too wide or hard to read, in the windows of `choose_windows`."""
     for width, theme in choose_windows():
         window.page.emulate_media(color_scheme=theme)  # type: ignore[arg-type]
         window.page.set_viewport_size({"width": width, "height": 900})

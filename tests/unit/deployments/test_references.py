@@ -1,10 +1,11 @@
 """Stored work keeps meaning the same owner's dataset, disk image and secret, whoever gets that name later."""
 
 from dataclasses import fields
+from importlib import import_module
 
 import pytest
+from django.apps import apps
 from django.db import connection
-from django.db.migrations.executor import MigrationExecutor
 from django.utils import timezone
 
 from capabilities.models import Organisation, Team, TeamMembership
@@ -179,8 +180,7 @@ def test_withdrawing_twice_does_not_hit_another_owners_dataset_of_the_same_name(
     assert scene.refusal("/dms/node/volume/dataset/withdraw", scene.root, Name=NAME).status == 404
 
 
-@pytest.mark.release
-@pytest.mark.django_db(transaction=True)
+@pytest.mark.django_db
 def test_migration_fills_in_the_owners_of_referenced_objects(scene):
     for name, kind in KINDS.items():
         kind.add(scene, scene.bob)
@@ -210,9 +210,10 @@ def test_migration_fills_in_the_owners_of_referenced_objects(scene):
 
     expected = read_references()
     assert not Schedule.objects.filter(name_owners__isnull=True).exists()
-    try:
-        MigrationExecutor(connection).migrate([("deployments", "0068_release_0_4")])
-    finally:
-        executor = MigrationExecutor(connection)
-        executor.migrate(executor.loader.graph.leaf_nodes())
+    for model in (Deployment, Schedule, Array):
+        model.objects.update(name_owners=None)
+    Wait.objects.update(after_owner=None, after_ended_at=None)
+    import_module("deployments.migrations.0070_fill_owners_of_names").fill_owners(
+        apps, connection.schema_editor()
+    )
     assert read_references() == expected

@@ -7,6 +7,7 @@ what strangers hear, and to whom it is open. What has no line there fails.
 
 import copy
 import json
+import logging
 import re
 from collections.abc import Iterator
 from typing import Any
@@ -51,7 +52,9 @@ NAMES = {
 
 
 @pytest.fixture
-def scene(people: Any) -> Iterator[AccessScene]:
+def scene(people: Any, caplog: pytest.LogCaptureFixture) -> Iterator[AccessScene]:
+    # The traceback of a refusal would cost more than its request.
+    caplog.set_level(logging.ERROR, logger="django.request")
     cache.clear()
     users = {"admin": people.alice, "deployer": people.bob, "stranger": people.charlie}
     for name in ("viewer", "operator"):
@@ -122,12 +125,12 @@ def refused(scene: AccessScene, who: str, method: str, path: str, body: dict[str
     return any(entry.reason.startswith("not_authorized") for entry in told)
 
 
-# When everybody tries everything, one test would take minutes.
-SLICES = 4 if is_soak() else 1
+# One test for all would come near its timeout on a slow machine.
+SLICES = 4
 
 
 def tried(expected: str) -> str:
-    """Return who tries something: everybody in `.ci/release`, otherwise nobody above the lowest role that may.
+    """Return who tries something: everybody in a soak, otherwise nobody above the lowest role that may.
 
     Whoever may more than that role may this, too, and an answer costs most where something is allowed.
     """
@@ -218,14 +221,13 @@ def test_every_route_is_allowed_or_refused_according_to_the_access_matrix(
 
 @pytest.mark.sqlite  # what roles say is in no database
 @pytest.mark.django_db(databases="__all__")
-def test_the_admin_is_for_administrators(scene: AccessScene) -> None:
+@pytest.mark.parametrize("who", ["anonymous", "viewer", "stranger", "operator", "revoked"])
+def test_the_admin_is_for_administrators(scene: AccessScene, who: str) -> None:
     paths = [f"/{text}" for text in admin_paths()]
     assert len(paths) > 100
-    for who in ("anonymous", "viewer", "stranger", "operator", "revoked"):
-        client = scene.clients[who]
-        for path in paths:
-            answer = client.get(path)
-            assert (answer.status_code, "/login/" in answer.get("Location", "")) == (302, True), (who, path)
+    for path in paths:
+        answer = scene.clients[who].get(path)
+        assert (answer.status_code, "/login/" in answer.get("Location", "")) == (302, True), path
     assert scene.clients["admin"].get("/admin/").status_code == 200
 
 

@@ -4,6 +4,7 @@ The owner tries everything. Whatever names one of these things, or shows it in i
 is then tried by a stranger, at each level of a share, after a share was ended or left, and with a disabled account.
 """
 
+import logging
 import re
 from collections.abc import Iterable
 from typing import Any
@@ -28,19 +29,25 @@ from tests.unit.dmsweb.share_probes import build_behavior_probes, build_route_pr
 
 pytestmark = [pytest.mark.ci, pytest.mark.sqlite, pytest.mark.django_db(databases="__all__")]
 RELATIONS = ("stranger", *Level, *(f"team-{level}" for level in Level), "ended", "left", "disabled")
-# Each route is tried in each relation, so several of pytest's processes share these requests.
+# One test for all would come near its timeout on a slow machine.
 SHARDS = 4
 
 
 @pytest.fixture
-def things(people: Any, monkeypatch: pytest.MonkeyPatch) -> ShareScene:
+def things(people: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> ShareScene:
+    # The traceback of a refusal would cost more than its request.
+    caplog.set_level(logging.ERROR, logger="django.request")
     for name in ("probe", "logs", "terminals"):
         monkeypatch.setattr(WORKER_INTERFACES, name, None, raising=False)
     return ShareScene(people)
 
 
-def test_each_relation_can_invoke_exactly_the_behaviors_in_the_share_matrix(things: ShareScene) -> None:
-    assert against_the_lines(things, build_behavior_probes(things)) == {}, "say in SHARED who may"
+@pytest.mark.parametrize("shard", range(SHARDS))
+def test_each_relation_can_invoke_exactly_the_behaviors_in_the_share_matrix(
+    things: ShareScene, shard: int
+) -> None:
+    probes = dict(sorted(build_behavior_probes(things).items())[shard::SHARDS])
+    assert against_the_lines(things, probes) == {}, "say in SHARED who may"
 
 
 @pytest.mark.release
@@ -78,7 +85,8 @@ def against_the_lines(things: ShareScene, every: dict[str, Probe]) -> dict[str, 
     return {key: who for key, who in found.items() if who != set(SHARED.get(key, "").split())}
 
 
-@pytest.mark.parametrize("unnamed", [False, pytest.param(True, marks=pytest.mark.release)])
+@pytest.mark.release
+@pytest.mark.parametrize("unnamed", [False, True])
 def test_remote_volume_follows_the_same_share_matrix(things: ShareScene, unnamed: bool) -> None:
     provider = ensure_peer_identity(Sender().did)
     there = Node.known.create(identity=provider, name="there", peer_id="there", site=provider.did)

@@ -93,7 +93,7 @@ def describe_both_ways(folder, database_urls):
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("database", ["sqlite", "postgresql"])
+@pytest.mark.parametrize("database", ["postgresql", pytest.param("sqlite", marks=pytest.mark.soak)])
 def test_tables_created_from_models_match_those_of_the_migrations(database: str, tmp_path: Path) -> None:
     if database == "sqlite":
         found = describe_both_ways(tmp_path, ("", ""))

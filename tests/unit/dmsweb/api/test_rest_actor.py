@@ -8,6 +8,7 @@ import pytest
 from django.test import Client
 
 from dmsweb.accounts.token.services import create_api_token
+from dmsweb.client.errors import SiteRefusal
 from node.actors.rules.envelope import Envelope
 from tests.support.node.messaging import NS, Sender, create_local_site, parse_reply
 
@@ -90,6 +91,7 @@ def test_invoke_timeout_returns_408(here, client, monkeypatch):
     envelope = sender.message(here.handle, "/test/echo", {"Text": "x"}, expires_ns=time.time_ns() + 2 * NS)
     answer = post(client, "invoke", envelope)
     assert (answer.status_code, answer.json()) == (408, {"error": "request timeout"})
+    assert SiteRefusal(answer.json(), answer.status_code).code == "timed_out"
     released.set()
 
 

@@ -40,7 +40,7 @@ CHECKS = [
     checks.response_schema_conformance,
 ]
 SEED = int(os.environ.get("DMS_API_SEED", get_search_seed()))
-SLICES = 24 if is_soak() else 6
+SLICES = 24 if is_soak() else 8
 # Values that match their types, and that databases, clocks or encodings cannot hold.
 EDGES: dict[str, list[Any]] = {
     "string": [
@@ -136,7 +136,7 @@ def operations() -> list[Any]:
     return all_operations()
 
 
-@pytest.fixture(params=rotate(range(SLICES), 2, others=pytest.mark.soak))
+@pytest.fixture(params=rotate(range(SLICES), 1, others=pytest.mark.soak))
 def some_operations(request: pytest.FixtureRequest) -> list[Any]:
     """A slice of the operations, so that no single test takes many minutes."""
     return all_operations()[request.param :: SLICES]

@@ -1,10 +1,10 @@
 """Allowances as text: what covers what, and what people write; and the list of an earlier release, taken over."""
 
-import json
+from importlib import import_module
 
 import pytest
 from django.db import connection
-from django.db.migrations.executor import MigrationExecutor
+from django.db.migrations.loader import MigrationLoader
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -15,7 +15,7 @@ from node.allowance.rules import (
     has_allowance,
     parse_allowance,
 )
-from node.models import Allowance, Node
+from node.models import Allowance
 from tests.support.deployments.factories import make_node
 
 NAMES = st.text(st.sampled_from("ab.-_ "), min_size=1, max_size=6).filter(
@@ -65,34 +65,27 @@ def test_suggested_allow_command_is_shell_quoted() -> None:
     )
 
 
-@pytest.mark.django_db(transaction=True)
-@pytest.mark.timeout(600)  # it takes most migrations back, and applies them again
-@pytest.mark.release
+@pytest.mark.ci
+@pytest.mark.sqlite
+@pytest.mark.django_db
 def test_migrated_allowances_apply_to_everybody() -> None:
-    def migrated(name: str = "") -> None:
-        executor = MigrationExecutor(connection)
-        executor.migrate([("node", name)] if name else executor.loader.graph.leaf_nodes())
-
+    migration = import_module("node.migrations.0015_allowances")
+    apps = MigrationLoader(None).project_state(("node", "0015_allowances")).apps
+    old_nodes = apps.get_model("node", "Node").objects
     kept, odd = make_node(), make_node()
+    # To take all later migrations back would take minutes, and this one needs only the column.
+    with connection.cursor() as cursor:
+        cursor.execute("ALTER TABLE node_node ADD COLUMN allowances text DEFAULT '[]'")
     Allowance.objects.create(node=kept, allowance="host_paths /srv")
-    try:
-        migrated("0014_volumes")
-        with connection.cursor() as cursor:
-            for node, listed in (
-                (kept, ["privileged", "host_paths", "privileged"]),
-                (odd, {"devices": True}),
-            ):
-                key = node.pk.hex if connection.vendor == "sqlite" else str(node.pk)
-                cursor.execute("SELECT allowances FROM node_node WHERE id = %s", [key])
-                # An earlier release knows no single paths: it would open all of them.
-                assert cursor.fetchone()[0] in ("[]", [])
-                cursor.execute(
-                    "UPDATE node_node SET allowances = %s WHERE id = %s", [json.dumps(listed), key]
-                )
-    finally:
-        migrated()  # later tests need all tables
-    assert [str(row) for row in Allowance.objects.filter(node=kept)] == [
-        "host_paths for everybody",
-        "privileged for everybody",
+    migration.back_to_the_list(apps, None)
+    # An earlier release knows no single paths: it would open all of them.
+    assert list(old_nodes.values_list("allowances", flat=True)) == [[], []]
+
+    Allowance.objects.all().delete()
+    old_nodes.filter(pk=kept.pk).update(allowances=["privileged", "host_paths", "privileged"])
+    old_nodes.filter(pk=odd.pk).update(allowances={"devices": True})
+    migration.allow_everybody(apps, None)
+    assert [(row.node_id, str(row)) for row in Allowance.objects.all()] == [
+        (kept.pk, "host_paths for everybody"),
+        (kept.pk, "privileged for everybody"),
     ]
-    assert Node.objects.get(pk=odd.pk).allowances == []

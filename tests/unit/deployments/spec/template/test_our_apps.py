@@ -12,11 +12,12 @@ from tests.support.apps.science import PYTORCH
 from tests.support.apps.uses import USES
 
 OURS = load_templates(Path("/nowhere"))
-SERVICES = {use.template: use.images for use in USES}
-IMAGES = SERVICES | {name: {"image": PYTORCH} for name in ("job", "pytorch", "torchrun")}
+JOBS = ("job", "pytorch", "torchrun")
+SERVICES = sorted(OURS.keys() - {FIRST, *JOBS})
+IMAGES = {use.template: use.images for use in USES} | {name: {"image": PYTORCH} for name in JOBS}
 
 
-@pytest.mark.parametrize("name", sorted(OURS.keys() - {FIRST}))
+@pytest.mark.parametrize("name", sorted(IMAGES))
 def test_template_defaults_use_the_images_whose_layout_is_tested(name: str) -> None:
     for field, image in IMAGES[name].items():
         assert OURS[name].defaults[field] == image.official

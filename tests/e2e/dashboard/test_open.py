@@ -17,7 +17,7 @@ from websockets.exceptions import ConnectionClosed, InvalidStatus
 from websockets.sync.client import ClientConnection, connect
 from websockets.typing import Origin, Subprotocol
 
-from tests.e2e.browser import Visitor, open_window
+from tests.e2e.browser import Visitor, log_in, open_window
 from tests.integration.proxies import caddy
 from tests.support.curl import each_offer, post_with_curl
 from tests.support.live.operations import deploy, make_ensemble, shut_down, wait_for_status
@@ -26,7 +26,7 @@ from tests.support.site import Site
 from tests.support.tls_proxy import TlsProxy
 from tests.support.web_service import PIECE, PORT, build_web_image
 
-SIZE_MIB = 64
+SIZE_MIB = 32
 # In a session of its own, so that it stays when the command has ended.
 LATE = (
     "import os, uvicorn; os.fork() and os._exit(0); os.setsid(); "
@@ -65,17 +65,22 @@ class Service:
 
 
 @pytest.fixture(scope="module")
-def deployment(site: Site) -> Iterator[str]:
+def image() -> Iterator[str]:
+    with build_web_image() as built:
+        yield built
+
+
+@pytest.fixture(scope="module")
+def deployment(site: Site, image: str) -> Iterator[str]:
     """A service whose image names its port."""
-    with build_web_image() as image:
-        tree = make_ensemble("", image=image)
-        one = tree["allocations"]["one"]
-        del one["execution"]["cmd"]
-        one["resources"] |= {"cpu": {"cores": 0.5}, "ram": {"size": "256MiB"}}
-        made = deploy(site, tree, Name="Web Page")
-        wait_for_status(site, made, "Running")
-        yield made
-        shut_down(site, made)
+    tree = make_ensemble("", image=image)
+    one = tree["allocations"]["one"]
+    del one["execution"]["cmd"]
+    one["resources"] |= {"cpu": {"cores": 0.5}, "ram": {"size": "256MiB"}}
+    made = deploy(site, tree, Name="Web Page")
+    wait_for_status(site, made, "Running")
+    yield made
+    shut_down(site, made)
 
 
 @pytest.fixture(scope="module")
@@ -163,20 +168,21 @@ def test_messages_of_websockets_pass_unchanged(service: Service) -> None:
         service.socket("/socket", origin=Origin(f"http://other.localhost:{service.port}"))
 
 
-def test_browser_sends_no_cookie_of_the_dashboard_to_a_public_port(site: Site, window: Visitor) -> None:
+def test_browser_sends_no_cookie_of_the_dashboard_to_a_public_port(
+    site: Site, window: Visitor, image: str
+) -> None:
     port = find_free_port()
-    with build_web_image(tag="dms-test/echo:1") as image:
-        site.cli("run", "--detach", "--name", "echo", "--cpu", "0.5", "-p", f"127.0.0.1:{port}:{PORT}", image)
-        try:
-            wait_for(lambda: _answers(port), what="the service's answer")
-            for host in ("127.0.0.1", "localhost"):
-                window.page.goto(site.url.replace("127.0.0.1", host))
-                expect(window.page.locator(".avatar-button")).to_be_visible()
-                window.page.goto(f"http://{host}:{port}/")
-                expect(window.page.locator("body")).to_contain_text("user-agent")
-                expect(window.page.locator("body")).not_to_contain_text("cookie")
-        finally:
-            site.cli("delete", "echo", "--stop", "--yes")
+    site.cli("run", "--detach", "--name", "echo", "--cpu", "0.5", "-p", f"127.0.0.1:{port}:{PORT}", image)
+    try:
+        wait_for(lambda: _answers(port), what="the service's answer")
+        for host in ("127.0.0.1", "localhost"):
+            window.page.goto(site.url.replace("127.0.0.1", host))
+            expect(window.page.locator(".avatar-button")).to_be_visible()
+            window.page.goto(f"http://{host}:{port}/")
+            expect(window.page.locator("body")).to_contain_text("user-agent")
+            expect(window.page.locator("body")).not_to_contain_text("cookie")
+    finally:
+        site.cli("delete", "echo", "--stop", "--yes")
 
 
 def _answers(port: int) -> bool:
@@ -247,6 +253,9 @@ def test_a_service_gets_a_domain_and_a_certificate_of_its_own(
 
 
 def test_service_requires_login_and_logout_ends_access(site: Site, window: Visitor, deployment: str) -> None:
+    # Other tests still need the shared login.
+    window.context.clear_cookies()
+    log_in(window)
     service = open_service(window, deployment)
     with service.client(Cookie="") as http:
         assert http.get("/").status_code == 401

@@ -11,9 +11,9 @@ from typing import Any
 from urllib.parse import quote, urlsplit
 
 import pytest
-from playwright.sync_api import Page
+from playwright.sync_api import Browser, Page
 
-from tests.e2e.browser import Visitor, log_in, open_window, run_chromium
+from tests.e2e.browser import Visitor, log_in, open_window
 from tests.integration.proxies import nginx
 from tests.support import hostile_service
 from tests.support.live.operations import make_ensemble, onboard_when_free
@@ -26,17 +26,15 @@ DOMAIN = "example.test"
 
 
 @pytest.fixture(scope="module")
-def window(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Visitor]:
+def window(tmp_path_factory: pytest.TempPathFactory, browser: Browser) -> Iterator[Visitor]:
     """A browser in which somebody is logged in on a site with names for services."""
     folder: Path = tmp_path_factory.mktemp("tls")
     TlsProxy(folder)
     secure = find_free_port()
     settings = {"DMS_PUBLIC_URL": f"https://dms.{DOMAIN}:{secure}", "DMS_APPS_DOMAIN": f"apps.{DOMAIN}"}
-    flags = f"--host-resolver-rules=MAP *.{DOMAIN} 127.0.0.1", "--ignore-certificate-errors"
     with (
         running_site(settings) as site,
         nginx(folder, secure, find_free_port(), site.document["port"]),
-        run_chromium(*flags) as browser,
         open_window(browser, site) as opened,
     ):
         onboard_when_free(site)
