@@ -21,7 +21,7 @@ from capabilities.token.rules.tokens import TokenList
 from dmsweb.accounts.models import User
 from tests.support.deployments.factories import make_node
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.postgresql]
 DAY = timedelta(days=1)
 
 

@@ -22,6 +22,8 @@ from tests.support.deployments.factories import (
     submit_ensemble,
 )
 
+pytestmark = pytest.mark.postgresql
+
 MIGRATION = import_module("deployments.migrations.0076_facts_from_sentences")
 
 

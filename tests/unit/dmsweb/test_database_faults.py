@@ -9,7 +9,7 @@ from django.db import connection
 from capabilities.rules.database_faults import find_database_refusal
 from dmsweb.client.retry import is_transient
 
-pytestmark = pytest.mark.ci
+pytestmark = [pytest.mark.ci, pytest.mark.postgresql]
 
 
 @pytest.mark.parametrize(

@@ -48,7 +48,7 @@ from node.models import NodeEvent, SeenNonce, UsageSample
 from tests.support.deployments import factories
 from tests.support.rows import create_instance_row
 
-pytestmark = pytest.mark.django_db(databases=["default", "nonces"])
+pytestmark = [pytest.mark.django_db(databases=["default", "nonces"]), pytest.mark.postgresql]
 START = datetime(2026, 1, 1, tzinfo=timezone.get_default_timezone())
 # The rows of the manual's table of deletions that name no setting, with their models.
 KEPT_UNTIL_DELETED = {

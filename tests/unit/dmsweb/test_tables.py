@@ -13,7 +13,7 @@ from dmsweb.database import schema
 from dmsweb.home import Home
 from tests.support.services import create_postgres_database, run_postgres
 
-pytestmark = pytest.mark.ci
+pytestmark = [pytest.mark.ci, pytest.mark.postgresql]
 
 ROOT = Path(__file__).resolve().parents[3]
 DESCRIBE = """

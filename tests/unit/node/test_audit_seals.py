@@ -18,7 +18,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import record_audit_entry
 from tests.support.node.messaging import LocalSite, create_local_site
 
-pytestmark = [pytest.mark.ci, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db, pytest.mark.postgresql]
 DAY = timedelta(days=1)
 
 

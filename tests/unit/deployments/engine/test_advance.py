@@ -25,7 +25,7 @@ from node.outside import OUTSIDE
 from tests.support.deployments import factories
 from tests.support.examples import count_examples
 
-pytestmark = [pytest.mark.ci, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db, pytest.mark.postgresql]
 
 
 def list_status_changes(deployment: Deployment) -> list[str]:

@@ -22,7 +22,7 @@ from dmsweb.accounts.services import (
 from dmsweb.accounts.token.services import create_api_token, revoke_api_token
 from tests.support.node.messaging import create_local_site
 
-pytestmark = pytest.mark.django_db(databases=["default", "nonces"])
+pytestmark = [pytest.mark.django_db(databases=["default", "nonces"]), pytest.mark.postgresql]
 
 
 @pytest.fixture

@@ -26,6 +26,8 @@ from dmsweb.accounts.services import create_login_link, create_user, set_user_ac
 from node.actors import invocation
 from node.models import Invitation
 
+pytestmark = pytest.mark.postgresql
+
 GUEST_KEY = PrivateKey.generate()
 GUEST = encode_did_key(GUEST_KEY.public)
 LIST, DRAIN = "/dms/node/deployment/list", "/dms/node/drain"

@@ -22,7 +22,7 @@ from tests.support.deployments import factories
 from tests.support.services import wait_for
 from tests.support.web.rest import TASK, ApiClient
 
-pytestmark = [pytest.mark.ci, pytest.mark.django_db(databases="__all__")]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(databases="__all__"), pytest.mark.postgresql]
 NEW, NEW_TOKEN = "/dms/node/deployment/new", "/dms/token/new"
 STOP, DELETE = "/dms/node/deployment/shutdown", "/dms/node/deployment/delete"
 CANCEL_ARRAY, DELETE_ARRAY = "/dms/node/deployment/array/cancel", "/dms/node/deployment/array/delete"

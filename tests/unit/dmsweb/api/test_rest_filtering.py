@@ -7,7 +7,7 @@ from capabilities.services import ensure_user_identity
 from dmsweb.accounts.services import create_user
 from tests.support.deployments import factories
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.postgresql]
 
 
 @pytest.fixture

@@ -23,7 +23,7 @@ from node.models import NodeEvent, PortReservation, Reservation, UsageSample
 from tests.support.node.messaging import create_local_site
 from tests.support.rows import create_deployment_row, create_instance_row
 
-pytestmark = [pytest.mark.ci, pytest.mark.django_db(databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(databases=["default", "nonces"]), pytest.mark.postgresql]
 LISTS = (
     "deployments",
     "allocations",

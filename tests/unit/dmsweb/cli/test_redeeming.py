@@ -28,6 +28,8 @@ from node.outside import OUTSIDE
 from node.workers import rules
 from node.workers.services import invite_worker_node
 
+pytestmark = pytest.mark.postgresql
+
 GIVEN = {"database_url": "postgresql://u:p@db/dms", "redis_url": "redis://:p@broker/0"}
 
 

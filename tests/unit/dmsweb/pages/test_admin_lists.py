@@ -27,7 +27,7 @@ from tests.support.deployments import factories
 from tests.support.deployments.factories import GIB
 from tests.support.web.gpu_pc import make_job
 
-pytestmark = pytest.mark.ci
+pytestmark = [pytest.mark.ci, pytest.mark.postgresql]
 
 NODES = "/admin/node/node/"
 ALLOCATIONS = "/admin/deployments/allocation/"

@@ -21,7 +21,7 @@ from dmsweb.setup import hosts, upgrade
 from dmsweb.setup.prepare import prepare
 from node.models import Node
 
-pytestmark = [pytest.mark.ci, pytest.mark.django_db(databases=["default", "nonces"])]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db(databases=["default", "nonces"]), pytest.mark.postgresql]
 
 
 def test_prepare_creates_keys_node_and_administrator_once_with_private_permissions() -> None:

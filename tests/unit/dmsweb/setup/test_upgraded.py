@@ -18,7 +18,7 @@ from node.models import Node
 from tests.support.deployments import factories
 from tests.support.require import ROOT
 
-pytestmark = [pytest.mark.ci, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db, pytest.mark.postgresql]
 
 
 @pytest.fixture

@@ -14,6 +14,8 @@ from node.actors.rules.handle import Handle
 from node.models import SeenNonce
 from tests.support.node.messaging import NS, Sender
 
+pytestmark = pytest.mark.postgresql
+
 TO = Handle.from_key(Sender().key.public)
 
 

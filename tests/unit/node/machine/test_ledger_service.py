@@ -17,7 +17,7 @@ from node.outside import OUTSIDE
 from node.selectors import compute_cpu_busy_fractions
 from tests.support.node.hardware import GIB, FixedProbe, make_node, make_usage
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.postgresql]
 
 SMALL = Resources(100, GIB, GIB)
 

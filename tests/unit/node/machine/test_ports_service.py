@@ -15,7 +15,7 @@ from node.models import Node, Peer, Reservation
 from node.outside import OUTSIDE
 from tests.support.node.hardware import FixedProbe, make_node
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.postgresql]
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ from node.selectors import host_node, local_node, node_named
 from node.workers.rules import HOST_VARIABLE
 from tests.support.node.hardware import GIB, FixedProbe, make_node, make_usage
 
-pytestmark = [pytest.mark.ci, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db, pytest.mark.postgresql]
 
 
 @pytest.fixture

@@ -21,7 +21,11 @@ from tests.support.node.fake_p2p_host import create_known_sites
 from tests.support.node.fake_site import ADDRESS, NS, FakeSite, make_reachable
 from tests.support.node.messaging import Sender, create_local_site, parse_reply
 
-pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [
+    pytest.mark.ci,
+    pytest.mark.django_db(transaction=True, databases=["default", "nonces"]),
+    pytest.mark.postgresql,
+]
 CONNECT, STATUS = "/dms/node/peers/connect", "/dms/node/status"
 BLOCK, UNBLOCK = "/dms/node/peers/block", "/dms/node/peers/unblock"
 OUTGOING = "/dms/node/peers/outgoing"

@@ -19,6 +19,8 @@ from node.volume.person_keys import build_keeper_id, derive_keeper_folder
 from node.volume.rules import compute_settled_bytes, distribute_volume_charges
 from tests.support.node.hardware import GIB, make_node
 
+pytestmark = pytest.mark.postgresql
+
 MIB = 1 << 20
 charges = st.dictionaries(st.sampled_from("abcd"), st.integers(-100, 1_000), min_size=1)
 

@@ -14,7 +14,7 @@ from node.workers.selectors import compute_node_state, find_absence_start
 from node.workers.services import mark_lost_nodes, mark_node_offline, record_heartbeat
 from tests.support.node.hardware import GIB, make_node
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.postgresql]
 LATE = timedelta(seconds=NUMBERS.node_lost_after_s + 1)
 
 

@@ -28,7 +28,7 @@ from node.workers import services as workers
 from node.workers.behaviors import WorkerInviteRequest, workers_invite
 from node.workers.services import REDEEM, invite_worker_node, issue_worker_credentials
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.postgresql]
 GIVEN: dict[str, Any] = {
     "database_url": "postgresql://u:secret@db/dms",
     "redis_url": "redis://:secret@broker/0",

@@ -19,6 +19,8 @@ from workers.runner import reconciliation
 from workers.runtime import fencing, heartbeat, lifecycle
 from workers.runtime.fencing import Fence
 
+pytestmark = pytest.mark.postgresql
+
 LEASE_S = NUMBERS.job_lease_s
 
 

@@ -19,7 +19,11 @@ from tests.support.runner import InlineRunner
 from workers.runtime import leases
 from workers.runtime.leases import JobLeaseKeeper
 
-pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+pytestmark = [
+    pytest.mark.ci,
+    pytest.mark.django_db(transaction=True, databases=["default", "nonces"]),
+    pytest.mark.postgresql,
+]
 LEASE_S = NUMBERS.job_lease_s
 STOP_S = NUMBERS.sites_sweep_s + NUMBERS.lapse_stop_grace_s
 

@@ -10,7 +10,7 @@ from node.models import Node
 from tests.support.deployments.billing import PartnerSite
 from tests.support.node.fake_site import FakeSite
 
-pytestmark = [pytest.mark.ci, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db, pytest.mark.postgresql]
 ONE_CORE = {"resource_configuration": {"cpu": {"cores": 1}}}
 
 

@@ -21,7 +21,7 @@ from node.models import Node, Volume
 from tests.support.deployments import factories
 from tests.support.deployments.billing import DAY, HOUR, end_guest_job, read_meter
 
-pytestmark = [pytest.mark.ci, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db, pytest.mark.postgresql]
 
 
 def asks(node, text):

@@ -34,7 +34,7 @@ from tests.support.deployments import factories
 from tests.support.deployments.billing import BEGIN, DAY, HOUR, PartnerSite, make_charged_span
 from tests.support.node.fake_site import FakeSite
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.postgresql]
 MARCH = compute_month_span(to_epoch_second(BEGIN))
 
 

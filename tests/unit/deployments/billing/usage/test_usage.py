@@ -17,7 +17,7 @@ from tests.support.deployments.behaviors import BehaviorSite, site
 from tests.support.deployments.usage import BEGAN, create_sampled_workload
 
 __all__ = ["site"]
-pytestmark = [pytest.mark.ci, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db, pytest.mark.postgresql]
 
 
 def cpu_s(lines) -> list[int]:

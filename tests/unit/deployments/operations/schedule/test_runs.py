@@ -17,7 +17,7 @@ from deployments.operations.schedule.rules import is_run_hung
 from node.notice.models import Notice
 from tests.support.deployments.schedules import BEGIN, ScheduleClock, make_nightly_ensemble
 
-pytestmark = pytest.mark.ci
+pytestmark = [pytest.mark.ci, pytest.mark.postgresql]
 
 HOUR, DAY = timedelta(hours=1), timedelta(days=1)
 ONE = BEGIN.replace(hour=13, second=0)

@@ -20,7 +20,7 @@ from node.models import Node, Onboarding, UsageSample, Volume
 from node.outside import OUTSIDE
 from tests.support.deployments import factories
 
-pytestmark = [pytest.mark.ci, pytest.mark.django_db]
+pytestmark = [pytest.mark.ci, pytest.mark.django_db, pytest.mark.postgresql]
 COUNT = NUMBERS.bid_all_nodes_max + 4
 SERIES = f"{ARRAY_SERIES_PREFIX}sweep"
 

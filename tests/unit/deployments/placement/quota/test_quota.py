@@ -31,6 +31,8 @@ from node.outside import OUTSIDE
 from tests.support.deployments import factories
 from tests.support.deployments.factories import GIB
 
+pytestmark = pytest.mark.postgresql
+
 COUNTS = st.integers(0, 40)
 AMOUNTS = st.builds(QuotaAmounts, COUNTS, COUNTS, COUNTS, COUNTS, COUNTS)
 LIMIT = st.none() | st.integers(-1, 40)
