@@ -1,4 +1,4 @@
-"""10,000 random handles, envelopes and tokens serialise byte for byte as Go's encoding/json does."""
+"""Random handles, envelopes and tokens serialise byte for byte as Go's encoding/json does."""
 
 import random
 from collections.abc import Callable
@@ -11,9 +11,10 @@ from capabilities.rules.gojson import UINT64_MAX, dumpb, loads, quote
 from capabilities.token.rules.tokens import Token
 from node.actors.rules.envelope import Envelope
 from node.actors.rules.handle import EMPTY, Handle
+from tests.support.examples import get_search_length
 from tests.support.go_program import GoProgram
 
-COUNT = 10_000
+COUNT = get_search_length(10_000)
 MAX_BYTES = 1 << 20
 PIECES = [
     *(

@@ -8,7 +8,6 @@ import pytest
 
 pytest.importorskip("libp2p")
 
-from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.actors.rules.envelope import Envelope
 from node.network.scores import PeerScores, ScoreEvent
@@ -19,7 +18,7 @@ from workers.p2p.loop.outside import SiteResponse, WantedPeer
 from workers.p2p.loop.storage import save_peer_scores
 
 links = pytest.importorskip("workers.p2p.loop.connections.links")
-pytestmark = [pytest.mark.ci, pytest.mark.xdist_group("libp2p")]
+pytestmark = [pytest.mark.ci, pytest.mark.xdist_group("libp2p"), pytest.mark.usefixtures("short_intervals")]
 
 
 def banning(path: Path, banned: RunningHost) -> Path:
@@ -51,7 +50,7 @@ def test_messages_from_a_banned_site_are_refused_except_replies(tmp_path, monkey
 
 
 def test_banned_peer_is_neither_dialled_nor_greeted(tmp_path, monkeypatch):
-    monkeypatch.setattr(links, "NUMBERS", replace(NUMBERS, p2p_wanted_look_s=0.1))
+    monkeypatch.setattr(links, "NUMBERS", replace(links.NUMBERS, p2p_wanted_look_s=0.1))
     with run_hosts() as make:
         banned, other, third = make(), make(), make()
         host = make(scores=banning(tmp_path / "scores", banned))

@@ -15,16 +15,16 @@ import psutil
 
 from capabilities.config.numbers import NUMBERS
 from node.actors.rules.envelope import Envelope
+from tests.support.examples import is_soak
 from tests.support.node.p2p_hosts import run_hosts
 from tests.support.services import wait_for
 from tests.support.site import ROOT
 
 gossip = pytest.importorskip("workers.p2p.loop.broadcasts.gossip")
-pytestmark = [pytest.mark.ci, pytest.mark.xdist_group("libp2p")]
-FLOOD_S, MEMORY_MIB = 20.0, 128
+pytestmark = [pytest.mark.release, pytest.mark.xdist_group("libp2p")]
+FLOOD_S, MEMORY_MIB = 20.0 if is_soak() else 8.0, 128
 
 
-@pytest.mark.release
 def test_others_are_answered_while_two_peers_flood_and_both_are_banned_with_the_reason(monkeypatch):
     # A busy machine reads hardly more in a second than a neighbour may send in it.
     monkeypatch.setattr(gossip, "AdmissionLimits", functools.partial(gossip.AdmissionLimits, per_s=1.0))

@@ -19,7 +19,8 @@ from tests.support.services import wait_for
 from workers.transport.libp2p import Libp2pTransport
 
 pytestmark = [
-    pytest.mark.ci,
+    pytest.mark.release,
+    pytest.mark.usefixtures("short_intervals"),
     pytest.mark.xdist_group("libp2p"),
     pytest.mark.django_db(transaction=True, databases=["default", "nonces"]),
 ]
@@ -43,7 +44,6 @@ def asked(key: PrivateKey, host: str, timeout_s: float = 20.0) -> bytes:
     )
 
 
-@pytest.mark.release
 def test_broadcast_returns_the_reply_and_identity_of_each_site() -> None:
     with create_local_site() as home, run_hosts() as make:
         user = Sender().trusted().key

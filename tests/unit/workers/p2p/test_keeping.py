@@ -18,7 +18,7 @@ from workers.p2p.loop.storage import (
     save_peer_scores,
 )
 
-pytestmark = [pytest.mark.ci, pytest.mark.xdist_group("libp2p")]
+pytestmark = [pytest.mark.ci, pytest.mark.xdist_group("libp2p"), pytest.mark.usefixtures("short_intervals")]
 
 
 def told(host, of):

@@ -40,7 +40,7 @@ StreamFailure = pytest.importorskip("libp2p.host.exceptions").StreamFailure
 main = pytest.importorskip("workers.p2p.loop.main")
 dialer = pytest.importorskip("workers.p2p.loop.connections.dialer")
 links = pytest.importorskip("workers.p2p.loop.connections.links")
-pytestmark = [pytest.mark.ci, pytest.mark.xdist_group("libp2p")]
+pytestmark = [pytest.mark.ci, pytest.mark.xdist_group("libp2p"), pytest.mark.usefixtures("short_intervals")]
 QUIC, TCP = 1, 0
 
 
@@ -348,7 +348,7 @@ def test_returning_peer_is_reconnected_without_the_library_backoff():
 
 def test_stopped_host_is_noticed_at_once_although_its_process_lives(monkeypatch):
     # Nor does anybody find out by asking, or because Python has closed what nobody holds any more.
-    monkeypatch.setattr(links, "NUMBERS", replace(NUMBERS, p2p_ping_s=600.0))
+    monkeypatch.setattr(links, "NUMBERS", replace(links.NUMBERS, p2p_ping_s=600.0))
     held = record_results(monkeypatch, main, "build_host")
     with run_hosts() as make:
         here = make()
@@ -360,7 +360,7 @@ def test_stopped_host_is_noticed_at_once_although_its_process_lives(monkeypatch)
 
 
 def test_slow_hello_reply_blocks_nothing_else(monkeypatch):
-    monkeypatch.setattr(links, "NUMBERS", replace(NUMBERS, p2p_wanted_look_s=0.1))
+    monkeypatch.setattr(links, "NUMBERS", replace(links.NUMBERS, p2p_wanted_look_s=0.1))
     greeting, over, looks = threading.Event(), threading.Event(), []
 
     def met(peer_id, addresses):
@@ -389,7 +389,7 @@ def test_slow_hello_reply_blocks_nothing_else(monkeypatch):
 def test_only_connected_sites_are_kept_dialled_among_many_known_ones(
     monkeypatch,
 ):
-    few = replace(NUMBERS, p2p_wanted_max=1, p2p_wanted_look_s=0.1)
+    few = replace(links.NUMBERS, p2p_wanted_max=1, p2p_wanted_look_s=0.1)
     monkeypatch.setattr(links, "NUMBERS", few)
     made = record_results(monkeypatch, main, "LinkManager")
     with run_hosts() as make:
@@ -495,7 +495,7 @@ def test_protocols_are_registered_before_the_host_listens_and_none_relays(monkey
 
 
 def test_local_peer_is_dialled_however_many_were_discovered_before(monkeypatch):
-    monkeypatch.setattr(links, "NUMBERS", replace(NUMBERS, p2p_wanted_max=2))
+    monkeypatch.setattr(links, "NUMBERS", replace(links.NUMBERS, p2p_wanted_max=2))
     made = record_results(monkeypatch, main, "LinkManager")
     with run_hosts() as make:
         there = make()

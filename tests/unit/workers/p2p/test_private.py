@@ -1,5 +1,7 @@
 """A private network: who has its key connects and gossips; another key or none is refused, with the step said."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 
 pytest.importorskip("libp2p")
@@ -9,8 +11,16 @@ from node.peers.rules.delivery import Unreachable
 from tests.support.node.p2p_hosts import is_gossiping, run_hosts
 from tests.support.services import wait_for
 
-pytestmark = [pytest.mark.ci, pytest.mark.xdist_group("libp2p")]
+pytestmark = [pytest.mark.ci, pytest.mark.xdist_group("libp2p"), pytest.mark.usefixtures("short_intervals")]
 KEY, ANOTHER = "a1" * 32, "b2" * 32
+
+
+def assert_refused(here, there):
+    with pytest.raises(Unreachable) as fault:
+        here.send_envelope(there.addresses[0], here.envelope(there.handle), connect_s=3.0)
+    assert (fault.value.step, fault.value.again) == ("tls", True), fault.value.detail
+    assert "swarm.key" in fault.value.detail
+    assert there.peer_id not in here.peers()
 
 
 def test_only_hosts_with_the_same_swarm_key_can_connect_and_gossip():
@@ -22,10 +32,11 @@ def test_only_hosts_with_the_same_swarm_key_can_connect_and_gossip():
         two.publish("/nunet/hello", two.broadcast())
         wait_for(lambda: one.gossiped)
 
-        for stranger in (make(psk=ANOTHER, tcp_alone=True), make(tcp_alone=True)):
-            for here, there in ((stranger, one), (one, stranger)):
-                with pytest.raises(Unreachable) as fault:
-                    here.send_envelope(there.addresses[0], here.envelope(there.handle), connect_s=3.0)
-                assert (fault.value.step, fault.value.again) == ("tls", True), fault.value.detail
-                assert "swarm.key" in fault.value.detail
-                assert there.peer_id not in here.peers()
+        # Some refusals take the whole timeout, so all are tried at once.
+        strangers = [make(tcp_alone=True, **key) for key in ({"psk": ANOTHER}, {}) for _ in range(2)]
+        attempts = [
+            *((stranger, one) for stranger in strangers[::2]),
+            *((one, stranger) for stranger in strangers[1::2]),
+        ]
+        with ThreadPoolExecutor(len(attempts)) as pool:
+            list(pool.map(lambda hosts: assert_refused(*hosts), attempts))

@@ -12,7 +12,7 @@ from tests.support.node.p2p_hosts import RunningHost, is_gossiping, run_hosts
 from tests.support.services import wait_for
 
 replying = pytest.importorskip("workers.p2p.loop.broadcasts.replies")
-pytestmark = [pytest.mark.ci, pytest.mark.xdist_group("libp2p")]
+pytestmark = [pytest.mark.ci, pytest.mark.xdist_group("libp2p"), pytest.mark.usefixtures("short_intervals")]
 
 
 def unanswered(host: RunningHost) -> int:

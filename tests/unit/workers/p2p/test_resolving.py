@@ -19,7 +19,7 @@ from tests.support.services import find_free_port
 
 dns_resolver = pytest.importorskip("multiaddr.resolvers.dns")
 main = pytest.importorskip("workers.p2p.loop.main")
-pytestmark = [pytest.mark.ci, pytest.mark.xdist_group("libp2p")]
+pytestmark = [pytest.mark.ci, pytest.mark.xdist_group("libp2p"), pytest.mark.usefixtures("short_intervals")]
 NAME = "/dnsaddr/sites.example"
 
 

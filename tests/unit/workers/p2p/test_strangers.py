@@ -29,7 +29,7 @@ guarding = pytest.importorskip("workers.p2p.loop.broadcasts.reader")
 main = pytest.importorskip("workers.p2p.loop.main")
 routing = pytest.importorskip("workers.p2p.loop.dht")
 strangers = pytest.importorskip("tests.unit.workers.p2p.stranger")
-pytestmark = [pytest.mark.ci, pytest.mark.xdist_group("libp2p")]
+pytestmark = [pytest.mark.ci, pytest.mark.xdist_group("libp2p"), pytest.mark.usefixtures("short_intervals")]
 
 
 def answers(host, other):
@@ -38,7 +38,8 @@ def answers(host, other):
     return reply.sender == host.handle
 
 
-@pytest.mark.parametrize("way", [0, 1])
+# A QUIC connection takes two seconds to close.
+@pytest.mark.parametrize("way", [0, pytest.param(1, marks=pytest.mark.release)])
 def test_closed_connections_free_their_slots(monkeypatch, way):
     async def leaves(host, peer, connection):
         await connection.close()

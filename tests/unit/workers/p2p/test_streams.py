@@ -13,7 +13,6 @@ pytest.importorskip("libp2p")
 import trio
 import trio.testing
 
-from capabilities.config.numbers import NUMBERS
 from node.actors.rules.envelope import Envelope
 from tests.support.node.p2p_hosts import record_results, run_hosts
 from tests.support.services import wait_for
@@ -22,7 +21,7 @@ yamux = pytest.importorskip("libp2p.stream_muxer.yamux.yamux")
 links = pytest.importorskip("workers.p2p.loop.connections.links")
 main = pytest.importorskip("workers.p2p.loop.main")
 streams = pytest.importorskip("workers.p2p.loop.connections.streams")
-pytestmark = [pytest.mark.ci, pytest.mark.xdist_group("libp2p")]
+pytestmark = [pytest.mark.ci, pytest.mark.xdist_group("libp2p"), pytest.mark.usefixtures("short_intervals")]
 
 
 def test_message_larger_than_the_flow_control_window_arrives() -> None:
@@ -34,7 +33,7 @@ def test_message_larger_than_the_flow_control_window_arrives() -> None:
 
 
 def test_pings_go_over_one_stream_of_each_connection(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(links, "NUMBERS", replace(NUMBERS, p2p_ping_s=0.05))
+    monkeypatch.setattr(links, "NUMBERS", replace(links.NUMBERS, p2p_ping_s=0.05))
     opened: Counter[Any] = Counter()
     pinged: list[float] = []
     ask, once = links.Pinger.measure_rtt_ms, links.Pinger._ping_once

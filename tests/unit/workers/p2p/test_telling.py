@@ -7,7 +7,7 @@ pytest.importorskip("libp2p")
 from tests.support.node.p2p_hosts import run_hosts
 from tests.support.services import wait_for
 
-pytestmark = [pytest.mark.ci, pytest.mark.xdist_group("libp2p")]
+pytestmark = [pytest.mark.ci, pytest.mark.xdist_group("libp2p"), pytest.mark.usefixtures("short_intervals")]
 
 
 def test_site_is_notified_of_new_connections_and_refusals():
