@@ -33,7 +33,7 @@ IMAGE = replace(
 @contextmanager
 def serve_index(wheels: Path, namespace: Namespace, address: str) -> Iterator[None]:
     """Offer a folder of wheels in a namespace."""
-    command = [sys.executable, package_server.__file__, "index", str(wheels), address, str(INDEX_PORT)]
+    command = [sys.executable, package_server.__file__, str(wheels), address, str(INDEX_PORT)]
     with namespace.entered():
         server = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
     with server:

@@ -2,7 +2,7 @@
 
 .venv/bin/python -m tests.e2e.pictures [FOLDER]
 
-job.png is the top of one that `week/test_job_page.py` saves in the folder DMS_PICTURES.
+job.png is the top of one that `week/test_training.py` saves in the folder DMS_PICTURES.
 The wheel contains them, so reduce new ones to 256 colours, for example with pngquant.
 """
 

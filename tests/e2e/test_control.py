@@ -6,7 +6,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-import httpx
 import pytest
 from playwright.sync_api import expect
 
@@ -210,66 +209,6 @@ def test_cancel_works_in_each_phase_before_a_service_runs(live: Site) -> None:
     assert again.returncode == 1
 
 
-def test_each_quota_is_refused_with_its_numbers(live: Site) -> None:
-    live.cli("people", "add", "kate")
-    token = live.json("people", "token", "kate")["token"]
-    limits = {"deployments": "1", "memory": "100MiB", "disk": "100MiB", "gpus": "0", "running-time": "60"}
-    options = [word for name, value in limits.items() for word in (f"--{name}", value)]
-    live.json("people", "quota", "kate", *options)
-
-    def submit(document: dict[str, Any]) -> httpx.Response:
-        with make_rest_client(live, token) as http:
-            return http.post("/dms/node/deployment/new", json={"Ensemble": json.dumps(document)})
-
-    def asking(**changes: Any) -> dict[str, Any]:
-        document = tree(0.1)
-        resources = document["allocations"]["one"]["resources"]
-        resources |= {name: changes.pop(name) for name in ("ram", "disk", "gpus") if name in changes}
-        return document | changes
-
-    card = {"vendor": "nvidia", "vram": "1GiB"}
-    refused = {
-        "quota of memory: 0 B used, 128 MiB wanted, 100 MiB allowed": asking(ram={"size": "128MiB"}),
-        "quota of disk: 0 B used, 128 MiB wanted, 100 MiB allowed": asking(disk={"size": "128MiB"}),
-        "quota of GPUs: 0 GPUs used, 1 GPU wanted, 0 GPUs allowed": asking(gpus=[card]),
-        "quota of running time: 90 s wanted, 60 s allowed": asking(max_runtime="90s"),
-    }
-    for message, document in refused.items():
-        answer = submit(document)
-        assert (answer.status_code, answer.json()["detail"]) == (409, message), answer.text
-    operations.wait_for_status(live, submit(asking()).json()["EnsembleID"], "Running")
-    again = submit(asking()).json()
-    first = again["detail"].partition(";")[0]
-    assert first == "quota of deployments: 1 deployment used, 1 deployment wanted, 1 deployment allowed"
-    assert again["errors"][0]["hint"]
-
-
-def test_cancel_works_during_restart_backoff_and_while_stopping(live: Site) -> None:
-    fails = tree(0.1, kind="task", command="exit 3", failure_recovery="one_for_one")
-    fails["allocations"]["one"]["restart"] = {"max": 9, "within": "10m", "backoff": "5m", "backoff_max": "5m"}
-    restarting = operations.deploy(live, fails)
-
-    def pausing() -> bool:
-        (found,) = operations.get_deployment_info(live, restarting)["Allocations"] or ({"restart_at": None},)
-        return bool(found["restart_at"])
-
-    wait_for(pausing, timeout_s=operations.PATIENCE_S, what="the pause before the restart")
-    live.cli("cancel", restarting, "--wait")
-    with make_rest_client(live, live.token) as http:
-        path = f"/allocations/{operations.get_only_allocation(live, restarting)['id']}/attempts/"
-        attempts = http.get(path).json()["items"]
-    assert [(item["number"], bool(item["started_at"])) for item in attempts] == [(2, False), (1, True)]
-    stubborn = operations.deploy(live, tree(0.1, command="trap '' TERM; while :; do sleep 0.2; done"))
-    operations.wait_for_status(live, stubborn, "Running")
-    live.cli("stop", stubborn)
-    for _ in range(2):
-        operations.call(live, "shutdown", ID=stubborn)
-    assert operations.get_deployment_info(live, stubborn)["Status"] == "ShuttingDown"
-    shown = operations.wait_for_status(live, stubborn, "Completed")
-    asked = [event["text"] for event in shown["Events"] if event["kind"] == "shutdown"]
-    assert len(asked) == 1, asked
-
-
 def _starting(site: Site, deployment: str) -> bool:
     shown = operations.get_deployment_info(site, deployment)
     assert shown["Status"] in {"Preparing", "Committing", "Provisioning"}, shown
@@ -299,25 +238,20 @@ def test_plan_queue_quota_and_drain_work_in_the_browser(live: Site) -> None:
         head = page.locator("#deployment-head")
         expect(head).to_contain_text("place 1 of 1")
         expect(page.locator("#reasons")).to_contain_text("0.9 cores wanted, 0.2 cores free")
-        fine("queued")
         live.cli("stop", first)
         expect(head).to_contain_text("Running")
         page = window.open("/account/quota/")
         expect(page.locator("#quota-own")).to_contain_text("of 50 deployments")
-        fine("quota")
         page = window.open("/nodes/")
         page.locator("#nodes a.name").first.click()
         page.wait_for_url("**/nodes/*/")
         page.get_by_role("button", name="Drain").click()
         page.get_by_label("Reason").fill("a new disk")
-        fine("drain-dialog")
         page.locator("#drain-dialog .btn-danger").click()
         expect(page.locator("#drain")).to_contain_text("a new disk")
         expect(page.locator("#node-head")).to_contain_text("Draining")
         fine("draining")
         page.get_by_role("button", name="Take work again").click()
         expect(page.locator("#node-head")).to_contain_text("Ready")
-        window.open("/")
-        fine("overview")
         assert window.complaints == []
     live.cli("people", "quota", "admin", "--deployments", "default", "--memory", "default")

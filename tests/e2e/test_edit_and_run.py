@@ -11,9 +11,8 @@ from dataclasses import dataclass
 from itertools import takewhile
 from pathlib import Path
 
-import pytest
-
 from dmsweb.client import Client, Job
+from tests.support.examples import get_search_length, get_search_seed
 from tests.support.require import require
 from tests.support.site import Site
 from workers.images.base import REFERENCE
@@ -118,14 +117,9 @@ def start_run(client: Client, laptop: Path, chance: random.Random, name: str, *,
     return run
 
 
-@pytest.mark.parametrize(
-    ("seed", "rounds"),
-    [pytest.param(0, 2, marks=pytest.mark.ci), *((seed, 8) for seed in range(1, 4))],
-)
-def test_each_run_sees_only_the_laptops_files_and_its_own_changes(
-    site: Site, tmp_path: Path, seed: int, rounds: int
-) -> None:
+def test_each_run_sees_only_the_laptops_files_and_its_own_changes(site: Site, tmp_path: Path) -> None:
     require("docker")
+    seed, rounds = get_search_seed(), get_search_length(19)
     chance, laptop = random.Random(seed), tmp_path / "laptop"
     for number in range(4 * KEPT_MIN_ENTRIES):
         path = laptop / f"d{number % 8}" / f"e{number % 5}" / f"f{number}"

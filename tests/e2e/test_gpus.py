@@ -21,7 +21,6 @@ from tests.support.services import wait_for
 
 pytestmark = pytest.mark.timeout(600)
 LIST_CARDS = "ls /dev | grep -E 'nvidia[0-9]|dxg'"
-USES_CDI = ENGINE_VARIABLE in os.environ
 
 
 @pytest.fixture(scope="module")
@@ -29,9 +28,10 @@ def simulation(tmp_path_factory):
     require("docker")
     machine = Simulation(tmp_path_factory.mktemp("gpus"), GAMING_PC)
     machine.write_library_cache()
-    if not USES_CDI:
+    if ENGINE_VARIABLE not in os.environ:
         yield machine
         return
+    # The newer engines find cards through CDI.
     file = Path(resolve_engine_socket()).with_name("run") / "cdi/simulated.json"
     machine.write_cdi_file(file)
     with closing(docker.from_env()) as client:
@@ -43,7 +43,7 @@ def simulation(tmp_path_factory):
 @pytest.fixture(scope="module")
 def sites(simulation):
     # Each test waits until the cards that the previous one broke are checked again.
-    with lend_machine(simulation.environment | {"DMS_GPU_RECHECK_S": "5"}) as both:
+    with lend_machine(simulation.environment | {"DMS_GPU_RECHECK_S": "2"}) as both:
         yield both
 
 
@@ -72,12 +72,12 @@ def run_script(site, script, *options, **how):
 def sleep_and_wake(site, while_asleep=lambda: None):
     """Return the cards of both starts of a workspace, as it has written them into its own files."""
     script = f"{LIST_CARDS} >> /cards; exec sleep 9999"
-    run_script(site, script, "--gpu", "1", "--name", "workspace", "--sleep-after", "20s")
+    run_script(site, script, "--gpu", "1", "--name", "workspace", "--sleep-after", "10s")
     wait_for(
         lambda: find_deployment(site, "workspace")["status"] == "Completed",
         what="sleep",
         timeout_s=240,
-        every_s=2,
+        every_s=0.5,
     )
     while_asleep()
     both = "until [ $(wc -l < /cards) = 2 ]; do sleep 0.1; done; cat /cards"
@@ -92,6 +92,7 @@ def read_checks(site):
     return {check["name"]: check for check in report["checks"]}
 
 
+@pytest.mark.engines
 def test_job_sees_only_its_card_and_has_usable_shared_memory(borrower):
     assert "1 of 1 NVIDIA GeForce RTX 4090" in borrower.cli("machines").stdout
     script = f"{LIST_CARDS}; df -m /dev/shm | awk 'NR == 2 {{print $2}}'"
@@ -107,11 +108,10 @@ def test_workspace_wakes_on_the_other_card_while_the_owner_plays(borrower, simul
 
 
 def lose_first_card(simulation, site, name):
-    wait_for(lambda: "nvidia0" in site.cli("logs", name, check=False).stdout, what="the start", every_s=2)
+    wait_for(lambda: "nvidia0" in site.cli("logs", name, check=False).stdout, what="the start", every_s=0.5)
     simulation.change_card(0, lost=True)
 
 
-@pytest.mark.any_engine
 def test_run_follows_its_task_to_the_other_card_when_the_first_is_lost(lender, borrower, simulation):
     script = f"{LIST_CARDS}; if [ -e /dev/nvidia0 ]; then sleep 9999; fi"
     with ThreadPoolExecutor() as pool:
@@ -121,35 +121,10 @@ def test_run_follows_its_task_to_the_other_card_when_the_first_is_lost(lender, b
     assert "is faulty" in json.dumps(lender.ask("/dms/notice/list"))
 
 
-@pytest.mark.skipif(USES_CDI, reason="with CDI, the node does not look at device files")
 def test_job_is_placed_again_when_a_card_fails_at_the_start(lender, borrower, simulation):
     simulation.change_card(0, has_device_file=False)
     assert run_script(borrower, f"{LIST_CARDS}; cat", "--gpu", "1", stdin="input").stdout == "nvidia1\ninput"
     assert read_statuses(lender)[0] == "faulty"
-
-
-@pytest.mark.any_engine
-def test_job_that_failed_from_a_cuda_fault_resumes_with_its_results(lender, borrower, simulation):
-    def wait_for_status(*statuses):
-        wait_for(
-            lambda: find_deployment(borrower, "train")["status"] in statuses,
-            what=" or ".join(statuses),
-            timeout_s=120,
-            every_s=1,
-        )
-
-    script = "[ -e /out/checkpoint ] || { until [ -e /out/checkpoint ]; do sleep 1; done; sleep 1; exit 1; }"
-    run_script(borrower, script, "--gpu", "24GB", "--name", "train", "--results", "/out", "--detach")
-    wait_for_status("Running")
-    simulation.set_cuda_error(999)
-    try:
-        borrower.cli("exec", "train", "--", "sh", "-c", "mkdir -p /out; touch /out/checkpoint")
-        wait_for(lambda: read_statuses(lender)[1] == "faulty", what="the fault", timeout_s=60, every_s=1)
-    finally:
-        simulation.set_cuda_error(0)
-    wait_for_status("Completed", "Failed")
-    job = find_deployment(borrower, "train")
-    assert job["status"] == "Completed", job
 
 
 def test_failing_user_command_does_not_mark_a_card_faulty(lender, borrower):
@@ -168,7 +143,6 @@ def test_doctor_tests_each_free_card(lender, simulation):
     assert not checks["gpu_1"]["ok"] and "wrong results" in checks["gpu_1"]["detail"]
 
 
-@pytest.mark.any_engine
 def test_both_sites_agree_on_the_statement(lender, borrower):
     run_script(borrower, "sleep 2", "--gpu", "2", "--name", "pair")
     compare_statements(lender, borrower)

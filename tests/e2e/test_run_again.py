@@ -10,8 +10,6 @@ from tests.support.require import require
 from tests.support.site import Site
 from workers.images.base import REFERENCE
 
-pytestmark = pytest.mark.ci
-
 
 @pytest.fixture(autouse=True)
 def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -53,6 +51,7 @@ def test_run_continues_a_failed_job_until_it_has_finished(site: Site) -> None:
     assert run_script(site)[:2] == (0, "fixed at 1\n")
 
 
+@pytest.mark.ci
 def test_python_api_starts_no_twin_and_continues_a_stopped_job(site: Site) -> None:
     with Client(site.url, site.token) as client:
 

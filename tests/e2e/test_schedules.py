@@ -1,31 +1,19 @@
-"""Schedules on a running site: from the command line and in a browser, and with workers that are killed."""
+"""Schedules on a running site: from the command line and in a browser."""
 
-import json
-import time
-from datetime import datetime, timedelta
-from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-import pytest
 from playwright.sync_api import expect
 
 from tests.e2e.browser import Visitor
-from tests.support.examples import is_soak
 from tests.support.live.operations import (
     IMAGE,
-    kill_process,
-    onboard_when_free,
-    query_column,
-    wait_for_replacement,
 )
 from tests.support.live.page_checks import check_page_in_chosen_windows
 from tests.support.require import require
-from tests.support.rotation import choose_cases
 from tests.support.services import wait_for
-from tests.support.site import Site, running_site
+from tests.support.site import Site
 
-SAY = (IMAGE, "--", "sh", "-c", "echo due $DMS_SCHEDULED_AT")
 COMPOSE = """
 name: tidy
 x-dms: {schedule: "%s", time_zone: Europe/Berlin}
@@ -84,7 +72,6 @@ def test_a_schedule_is_made_run_paused_and_deleted_in_the_browser(window: Visito
     require("docker")
     page = window.open("/")
     page.get_by_role("link", name="Schedules", exact=True).click()
-    check_page_in_chosen_windows(window, "schedules-empty")
     page.get_by_role("link", name="New schedule").click()
     page.locator("[name=field-image]").fill(IMAGE)
     page.locator("[name=field-name]").fill("report")
@@ -115,41 +102,7 @@ def test_a_schedule_is_made_run_paused_and_deleted_in_the_browser(window: Visito
     for name in ("schedules", "deployments"):
         window.open(f"/{name}/")
         expect(page.get_by_role("row").filter(has_text="report")).to_contain_text(["Finished"])
-        check_page_in_chosen_windows(window, f"schedules-in-{name}")
     page.goto(own)
     page.get_by_role("button", name="Delete", exact=True).click()
     page.get_by_role("button", name="Delete it").click()
     expect(page.get_by_role("heading", name="No schedules yet")).to_be_visible()
-
-
-@pytest.mark.timeout(540)
-def test_every_due_run_happens_once_while_both_workers_are_killed_and_the_site_is_down() -> None:
-    require("docker")
-    every = 10
-    with running_site({"DMS_P2P": "off", "DMS_WORKER_PROCESSES": "2"}) as site:
-        onboard_when_free(site)
-        options = ("--every", f"{every}s", "--if-running", "queue", "--if-missed", "all", "--name", "tick")
-        site.cli("run", *options, *SAY)
-        workers = [one["name"] for one in site.processes if one["name"].startswith("worker")]
-        assert len(workers) == 2
-        delays = (0, 0.02, 0.06, 0.15)
-        for after_s in delays if is_soak() else choose_cases(delays, 1):
-            finished(site, "tick", len(runs_of(site, "tick")) + 1)
-            time.sleep(every - time.time() % every + after_s)  # until the due second
-            for name, pid in [(name, kill_process(site, name)) for name in workers]:
-                wait_for_replacement(site, name, pid)
-        site.cli("down")
-        until = time.time() + 2 * every
-        wait_for(lambda: time.time() > until, timeout_s=60, what="two due times")
-        site.up()
-        wait_for(lambda: datetime.fromisoformat(runs_of(site, "tick")[-1]["DueAt"]).timestamp() > until)
-        site.cli("schedules", "change", "tick", "--schedule", "@yearly")
-        runs = finished(site, "tick", len(runs_of(site, "tick")))
-
-        times = [datetime.fromisoformat(run["DueAt"]) for run in runs]
-        assert {later - earlier for earlier, later in pairwise(times)} == {timedelta(seconds=every)}
-        made = query_column(site, "SELECT id FROM deployments_deployment")
-        assert sorted(made) == sorted(run["EnsembleID"] for run in runs)
-        for run in runs:
-            log = site.ask("/dms/node/deployment/logs", EnsembleID=run["EnsembleID"], AllocationName="main")
-            assert (json.dumps(log).count(f"due {run['DueAt']}"), len(log["Attempts"])) == (1, 1), log

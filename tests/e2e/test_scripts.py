@@ -21,8 +21,6 @@ from tests.support.python_jobs import tag_official_image, write_wheel
 from tests.support.require import ROOT
 from tests.support.site import Site
 
-pytestmark = pytest.mark.ci
-
 # No such release exists, so the test cannot replace an image that somebody has pulled.
 VERSION = "3.99"
 TRAIN = """
@@ -49,6 +47,7 @@ def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return folder
 
 
+@pytest.mark.ci
 def test_script_runs_through_a_link_in_the_path_and_keeps_its_versions(site: Site, project: Path) -> None:
     (project.parent / "dms").symlink_to(ROOT / "dms")
     environment = {**os.environ, "DMS_HOME": str(site.home), "PATH": f"{project.parent}:{os.environ['PATH']}"}
@@ -78,6 +77,7 @@ def press_ctrl_c(command: list[str], site: Site) -> tuple[int, str]:
     return process.returncode, output
 
 
+@pytest.mark.ci
 def test_ctrl_c_reaches_the_script_as_locally_and_its_files_come_back(site: Site, project: Path) -> None:
     script = """import signal, sys, time
 for name in "SIGTERM", "SIGINT":
@@ -115,6 +115,7 @@ def test_script_leaves_the_input_that_it_does_not_read(site: Site, project: Path
     assert "dropped 4 bytes" in run_shell('cat seeds | "$@" read.py', str(ROOT / "dms"), "run").stderr
 
 
+@pytest.mark.ci
 def test_failures_say_what_to_do(site: Site, project: Path) -> None:
     write_files(project, {"plot.py": "import PIL"})
     missing_module = site.cli("run", "plot.py", check=False)
@@ -228,6 +229,7 @@ def test_run_first_brings_the_results_of_its_last_job_and_names_other_ones(site:
     assert [(project / name).exists() for name in "bc"] == [False, True]
 
 
+@pytest.mark.ci
 def test_attaching_shows_only_the_output_since_the_last_run(site: Site, project: Path) -> None:
     write_files(project, {"fix.py": "print('old'); assert False"})
     site.cli("run", "--name", "fix", "fix.py", check=False)
@@ -236,6 +238,7 @@ def test_attaching_shows_only_the_output_since_the_last_run(site: Site, project:
     assert site.cli("deployments", "wait", "fix", "--attach").stdout == "new\n"
 
 
+@pytest.mark.ci
 def test_one_of_two_equal_commands_starts(site: Site, project: Path) -> None:
     write_files(project, {"wait.py": "import time; time.sleep(600)"})
     with Client(site.url, site.token, home=site.home) as client, ThreadPoolExecutor() as threads:

@@ -1,19 +1,15 @@
 """The curves of the files that the real Lightning writes, through a crash and a resume."""
 
 import json
-from contextlib import closing
-from dataclasses import replace
+import subprocess
 
 import pytest
 
-from tests.support.apps.installed import TORCH_PYTHON
-from tests.support.apps.science import PYTORCH
+from tests.support.apps.installed import find_python
 from tests.support.deployments.metrics_folder import MetricsFolder
-from tests.support.engine import connect_to_engine
 from tests.support.live.training import PACKAGES
 
 pytestmark = pytest.mark.timeout(900)
-IMAGE = replace(PYTORCH, contents=(TORCH_PYTHON, PACKAGES))
 # The first run crashes in its third epoch. The loss is the step, plus 100 in the second run.
 TRAINING = """
 import contextlib, json, pathlib, lightning, torch
@@ -54,10 +50,10 @@ print(json.dumps(states))
 
 
 def test_curves_follow_lightning_through_a_new_column_and_a_resume(tmp_path):
-    with closing(connect_to_engine()) as engine:
-        output = engine.containers.run(
-            IMAGE.build(), ["python3", "-c", TRAINING], working_dir="/tmp", network_mode="none", remove=True
-        )
+    (project := tmp_path / "project").mkdir()
+    command = [find_python(PACKAGES.packages), "-B", "-c", TRAINING]
+    environment = {"PYTHONPATH": str(PACKAGES.folder()), "CUDA_VISIBLE_DEVICES": ""}
+    output = subprocess.check_output(command, cwd=project, env=environment)
     folder = MetricsFolder(tmp_path)
     for files in filter(None, json.loads(output.splitlines()[-1])):
         for name, content in sorted(files.items()):

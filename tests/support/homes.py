@@ -182,6 +182,10 @@ class Homes:
         (job,) = wait_for(self.laptop.list_jobs, what="the job")
         return job["id"]
 
+    def delete_jobs(self) -> None:
+        for job in self.laptop.list_jobs():
+            self.laptop.site.cli("delete", job["id"], "--stop")
+
     def wait_for_attempt(self, job_id: str, after: Attempt | None = None) -> Attempt:
         """Return the next attempt. Fail if the job finishes or fails instead, or if it runs twice."""
 

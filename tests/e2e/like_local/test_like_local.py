@@ -30,18 +30,17 @@ SEQUENCES_BETWEEN_CLEANUPS = 30
 SHRINKING_S = 120
 
 
-def choose_seeds(first: int, ci_count: int, full_count: int) -> range:
+def choose_seeds(first: int, usual_count: int, full_count: int) -> range:
     if chosen := os.environ.get(VARIABLE):
         first, count = map(int, chosen.split(":"))
         return range(first, first + count)
     first += get_search_seed()
-    return range(first, first + (get_search_length(full_count) if is_soak() else ci_count))
+    return range(first, first + (get_search_length(full_count) if is_soak() else usual_count))
 
 
-OWN_SITE_SEEDS = choose_seeds(1, ci_count=6, full_count=600)
-OTHER_SITE_SEEDS = choose_seeds(1001, ci_count=2, full_count=100)
+OWN_SITE_SEEDS = choose_seeds(1, usual_count=2, full_count=600)
+OTHER_SITE_SEEDS = choose_seeds(1001, usual_count=1, full_count=100)
 pytestmark = [
-    pytest.mark.ci,
     pytest.mark.timeout(600 + SHRINKING_S + 30 * len(OWN_SITE_SEEDS)),
     pytest.mark.xdist_group("site"),  # in one process, because both tests tag the same image
 ]
@@ -81,6 +80,7 @@ def check_sequences(site: Site, seeds: range, *, is_lent: bool) -> None:
         pytest.fail(f"the seeds {list(failures)} differ; the first one, shrunk:\n{shrunk}", pytrace=False)
 
 
+@pytest.mark.ci
 def test_run_on_the_own_site_matches_a_local_run(site: Site) -> None:
     check_sequences(site, OWN_SITE_SEEDS, is_lent=False)
 

@@ -9,12 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.walk import namesakes, pauses
-from tests.e2e.walk.model import OWN, PROVIDER
+from tests.e2e.walk import namesakes, pauses  # noqa: F401 - they add their steps to STEPS
 from tests.e2e.walk.sites import two_sites
-from tests.e2e.walk.steps import STEPS, Step, bring_up, new_version
+from tests.e2e.walk.steps import STEPS, Step
 from tests.e2e.walk.walker import Walker
-from tests.support.examples import get_search_length, get_search_seed, is_soak
+from tests.support.examples import get_search_seed, is_soak
 
 CHOSEN = os.environ.get("DMS_WALK")
 if CHOSEN:
@@ -22,12 +21,14 @@ if CHOSEN:
 elif is_soak():
     WALKS = [(get_search_seed() + number, 100) for number in range(1, 6)]
 else:
-    WALKS = [(get_search_seed() + 1, get_search_length(500))]
+    WALKS = [(0, 8)]
 # Most steps are of one person, because faults need several verbs on one thing.
 SHARES = (6, 1, 2)
+# The steps of the other modules take long.
+QUICK_STEPS = [step for step in STEPS if step.take.__module__ == Step.__module__]
 
 
-def walk(folder: Path, seed: int, steps: int, choices: list[Step] = STEPS) -> None:
+def walk(folder: Path, seed: int, steps: int, choices: list[Step]) -> None:
     print(f"# DMS_WALK={seed}:{steps}")
     taken: Counter[Step] = Counter()
     with two_sites(folder) as sites:
@@ -44,31 +45,7 @@ def walk(folder: Path, seed: int, steps: int, choices: list[Step] = STEPS) -> No
     assert walker.done >= steps / 2, "a site that refuses everything loses nothing"
 
 
-@pytest.mark.ci
-def test_short_random_walk_keeps_the_invariants(tmp_path: Path) -> None:
-    # The steps of the other modules take long, and have their own tests below.
-    walk(tmp_path, 0, 12, [step for step in STEPS if step.take.__module__ == Step.__module__])
-
-
 @pytest.mark.timeout(1_800)
 @pytest.mark.parametrize(("seed", "steps"), WALKS, ids=range(len(WALKS)))
-def test_long_random_walk_keeps_the_invariants(tmp_path: Path, seed: int, steps: int) -> None:
-    walk(tmp_path, seed, steps)
-
-
-def test_jobs_read_the_intended_data_and_containers_keep_their_files(tmp_path: Path) -> None:
-    """The steps of `namesakes` and `pauses`, which a walk may never draw."""
-    with two_sites(tmp_path) as sites:
-        walker = Walker(sites, 0)
-        for take in (namesakes.schedule_with_equal_dataset_names, namesakes.chain_with_equal_job_names):
-            take(walker, walker.people[0])
-            walker.check()
-
-        ann, bob, _ = walker.people
-        for owner, node, pause in (
-            (ann, OWN, pauses.change_a_secret),
-            (bob, PROVIDER, pauses.drain_for_a_while),
-        ):
-            assert bring_up(walker, owner, owner, new_version(walker, owner, node), "apply", "--wait")
-            pause(walker, owner)
-            walker.check()
+def test_random_walk_keeps_the_invariants(tmp_path: Path, seed: int, steps: int) -> None:
+    walk(tmp_path, seed, steps, STEPS if CHOSEN or is_soak() else QUICK_STEPS)

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
 
-from dmsweb.testbed.peers import join
+from tests.support.connections import pool_sites
 from tests.support.homes import TIMEOUT_S, Attempt, Computer, Homes, open_terminal
 from tests.support.services import wait_for
 
@@ -42,6 +42,7 @@ class Job:
     chance: Random
     folder: Path
     revision: int = 1
+    is_lost: bool = False  # after a failed interruption, each further one would wait for its timeout
     earlier_writers: set[str] = field(default_factory=set)
 
     @property
@@ -337,8 +338,7 @@ def end_agreement(job: Job, wait_for_moment: Moment) -> None:
             what="the end of the job, or its start on the other lender",
             timeout_s=TIMEOUT_S,
         )
-        machines = {machine.name: machine for machine in lender.bed.plan.sites}
-        join(machines[lender.name], machines[laptop.name])
+        pool_sites(lender.site, laptop.site)
         if job.homes.read_job(job.id)["outcome"]:
             job.run_command("start", job.id)
 

@@ -8,7 +8,7 @@ import lightning
 import torch
 
 CRASH_STEP = 300
-STATE_BYTES = 200_000_000
+STATE_BYTES = 20_000_000
 
 
 class Regression(lightning.LightningModule):
@@ -21,8 +21,8 @@ class Regression(lightning.LightningModule):
 
     def training_step(self, batch: torch.Tensor) -> torch.Tensor:
         assert self.global_step != CRASH_STEP, "a bug"
-        if self.current_epoch == 1 and not newest and Path.cwd() == Path("/work"):
-            time.sleep(1)  # the machine is shut down meanwhile
+        if self.current_epoch == 1 and not newest:
+            time.sleep(1)  # the job is evicted meanwhile
         return torch.nn.functional.mse_loss(self.layer(batch), batch.sum(1, keepdim=True))
 
     def on_train_epoch_start(self) -> None:

@@ -1,44 +1,33 @@
-"""A job on two lenders is interrupted at random. It never loses a checkpoint, and finishes only when it is done.
+"""A job on two lenders is interrupted again and again. It never loses a checkpoint, and finishes only when it is done.
 
-A failure prints the seed and the interruptions so far. DMS_INTERRUPTIONS=SEED:COUNT repeats them.
+A release takes the interruptions that need a real engine, disk or process, and a soak draws from all of them.
+DMS_INTERRUPTIONS=SEED:COUNT repeats such a draw.
 """
 
 import os
-import time
 from collections.abc import Iterator
 from itertools import islice
-from pathlib import Path
 from random import Random
 
 import pytest
 
-from tests.e2e.week.interruptions import (
-    INTERRUPTIONS,
-    MOMENTS,
-    Interruption,
-    Job,
-    Moment,
-    run_revision,
-)
-from tests.support.examples import get_search_length, get_search_seed
-from tests.support.homes import Homes, pool_homes
+from tests.e2e.week import interruptions
+from tests.e2e.week.interruptions import INTERRUPTIONS, MOMENTS, Interruption, Job, Moment, run_revision
+from tests.support.examples import get_search_seed, is_soak
+from tests.support.homes import Homes
 
-# Together they draw a shutdown, a move, a crash with new code, a full disk, a download and the end of the agreement.
-CI_COUNTS_BY_SEED = {11: 2, 139: 2, 27: 1}
-SHORT_TIMERS = {
-    "DMS_PART_BACKOFF_MAX_S": "2",
-    "DMS_JOB_BACKOFF_MAX_S": "2",
-    "DMS_OUTGOING_BACKOFF_MAX_S": "2",
-    "DMS_REPLACE_PAUSE_S": "1",
-    "DMS_RESULTS_COPY_S": "2",
-    "DMS_RESULTS_SETTLE_S": "0.2",
-    # A machine counts as offline after DMS_PART_LOST_S, which must exceed a lease and its stop by 5 s.
-    "DMS_JOB_LEASE_S": "4",
-    "DMS_JOB_LEASE_BUSY_MAX_S": "4",
-    "DMS_LAPSE_STOP_GRACE_S": "1",
-    "DMS_PART_LOST_S": "10",
-    "DMS_JOB_REPORT_S": "2",
-}
+pytestmark = pytest.mark.timeout(600)
+RELEASE_PLAN = (
+    (interruptions.download, interruptions.while_it_saves),
+    (interruptions.evict_while_laptop_is_off, interruptions.at_any_time),
+    (interruptions.cut_power_during_move, interruptions.at_any_time),
+    (interruptions.cut_power_during_restore, interruptions.while_it_saves),
+    (interruptions.crash_on_full_disk, interruptions.at_any_time),
+    (interruptions.move_from_full_disk, interruptions.while_it_saves),
+    (interruptions.stop_while_laptops_disk_is_full, interruptions.at_any_time),
+    (interruptions.leave_lender_off, interruptions.while_results_are_copied),
+    (interruptions.end_agreement, interruptions.while_it_saves),
+)
 
 
 def draw_interruptions(chance: Random) -> Iterator[tuple[Interruption, Moment]]:
@@ -48,44 +37,41 @@ def draw_interruptions(chance: Random) -> Iterator[tuple[Interruption, Moment]]:
             yield interruption, chance.choice(MOMENTS)
 
 
-@pytest.fixture
-def homes() -> Iterator[Homes]:
-    with pool_homes(2, SHORT_TIMERS) as homes:
-        for lender in homes.lenders:
-            # A transfer of the checkpoint takes about a second, so that an interruption can hit it.
-            lender.site.cli("machines", "preferences", "--set", "guest_mbits=40")
-        yield homes
+CHOSEN = os.environ.get("DMS_INTERRUPTIONS")
+SEED, COUNT = map(int, CHOSEN.split(":")) if CHOSEN else (get_search_seed(), 100)
+PLAN = tuple(islice(draw_interruptions(Random(SEED)), COUNT)) if CHOSEN or is_soak() else RELEASE_PLAN
 
 
-def interrupt_job(homes: Homes, parent_folder: Path, seed: int, count: int) -> None:
-    print(f"DMS_INTERRUPTIONS={seed}:{count}")
-    chance, folder = Random(seed), parent_folder / f"seed-{seed}"
-    plan = list(islice(draw_interruptions(chance), count))
+@pytest.fixture(scope="module")
+def job(homes: Homes, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Job]:
+    for lender in homes.lenders:
+        # A transfer of the checkpoint takes about a second, so that an interruption can hit it.
+        lender.site.cli("machines", "preferences", "--set", "guest_mbits=40")
+    folder = tmp_path_factory.mktemp("counter")
     job_id = run_revision(homes, folder, 1)
-    job = Job(homes, job_id, homes.wait_for_attempt(job_id), chance, folder)
+    yield Job(homes, job_id, homes.wait_for_attempt(job_id), Random(SEED), folder)
+    for lender in homes.lenders:
+        lender.site.cli("machines", "preferences", "--set", "guest_mbits=0")
 
-    for number, (interrupt, moment) in enumerate(plan, 1):
-        homes.wait_until_running(job.id)
-        print(f"{time.strftime('%X')} {number}. {interrupt.__name__} {moment.__name__}")
-        job.attempt.wait_for_output("saved")
-        interrupt(job, moment)
 
+@pytest.mark.parametrize(("interrupt", "moment"), PLAN)
+def test_job_keeps_its_checkpoint(job: Job, interrupt: Interruption, moment: Moment) -> None:
+    if job.is_lost:
+        pytest.fail("an earlier interruption has failed", pytrace=False)
+    job.is_lost = True
+    job.homes.wait_until_running(job.id)
+    job.attempt.wait_for_output("saved")
+
+    interrupt(job, moment)
+
+    job.is_lost = False
+
+
+def test_job_finishes_with_the_results_of_its_last_attempt(job: Job) -> None:
     last_writer = job.read_start_line()["name"]
+
     job.attempt.let_finish()
-    job.run_command("deployments", "wait", job.id, "--results", f"out:{folder / 'out'}")
-    assert homes.read_job(job.id)["outcome"] == "completed"
-    assert (folder / "out/checkpoint").read_bytes().split()[1:3] == [last_writer.encode(), b"finished"]
+    job.run_command("deployments", "wait", job.id, "--results", f"out:{job.folder / 'out'}")
 
-
-@pytest.mark.ci
-@pytest.mark.timeout(600)
-def test_three_jobs_survive_a_few_interruptions(homes: Homes, tmp_path: Path) -> None:
-    for seed, count in CI_COUNTS_BY_SEED.items():
-        interrupt_job(homes, tmp_path, seed, count)
-
-
-@pytest.mark.timeout(3_600)
-def test_job_survives_many_interruptions(homes: Homes, tmp_path: Path) -> None:
-    chosen = os.environ.get("DMS_INTERRUPTIONS") or f"{get_search_seed() + 1}:{get_search_length(100)}"
-    for run in chosen.split(","):
-        interrupt_job(homes, tmp_path, *map(int, run.split(":")))
+    assert job.homes.read_job(job.id)["outcome"] == "completed"
+    assert (job.folder / "out/checkpoint").read_bytes().split()[1:3] == [last_writer.encode(), b"finished"]

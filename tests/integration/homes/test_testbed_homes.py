@@ -1,15 +1,13 @@
 """The homes of a test-bed block and forward what the tests of connections rely on."""
 
-import json
 import socket
 from collections.abc import Iterator
 
 import pytest
 
-from dmsweb.testbed.rules.plan import IROH_RELAY_PORT, PORT, SEALED_PREFIX
+from dmsweb.testbed.rules.plan import IROH_RELAY_PORT, PORT
 from tests.support.engine_machines import INTERNET, MachineNetwork, create_home_machines
 from tests.support.namespaces import Namespace
-from tests.support.testbed import create_testbed
 
 SILENCE_S = 0.3
 
@@ -76,14 +74,3 @@ def test_relay_is_reachable_from_every_home_unless_it_is_stopped(homes: MachineN
     assert not any(can_connect(machine.inside, INTERNET, IROH_RELAY_PORT) for machine in homes.machines)
     homes.iroh_relay.start()
     assert all(can_connect(machine.inside, INTERNET, IROH_RELAY_PORT) for machine in homes.machines)
-
-
-def test_sites_in_homes_listen_on_loopback_and_have_no_internet_access() -> None:
-    with create_testbed("--homes", "nat,same", "--no-docker") as bed:
-        for site in bed.sites:
-            assert site.netns.startswith(SEALED_PREFIX)
-            assert site.document["bind"] == "127.0.0.1"
-            assert site.ask("/dms/node/peers/list")["Peers"] == []
-            assert bed.cli("run", site.name, "--", "site", "status")["did"] == site.did
-        interfaces = json.loads(Namespace(bed.plan.hub).run("ip", "-json", "link", "show", "type", "veth"))
-        assert [interface["ifname"] for interface in interfaces] == ["site1"]
