@@ -18,6 +18,7 @@ from typing import IO, Any
 
 lazy from django.db import connection
 
+from capabilities.config.garbage_collection import GC_THRESHOLDS
 from capabilities.rules.refusal import Refusal
 from dmsweb.launch.preparation import PreparationResult
 from dmsweb.launch.processes.forking import serve_fork_requests
@@ -63,6 +64,10 @@ def _send_report(report: IO[str], **document: Any) -> None:
 def _prepare_and_report(report: IO[str]) -> int:
     """Prepare the site and say how that ended."""
     prepare = _join if "DMS_JOIN_AS" in os.environ else _prepare
+    # Each migration leaves a copy of the models behind, which only the collector frees.
+    gc.freeze()
+    gc.set_threshold(*GC_THRESHOLDS)
+    gc.enable()
     try:
         # Beside pages a hash gives way to everything else and is given up after a while. Here nobody else waits, and on
         # a busy machine it would never be done.

@@ -1,5 +1,7 @@
 """What `./dms` installs at its first start, and in which order."""
 
+import gc
+import io
 import json
 import runpy
 import shutil
@@ -10,7 +12,7 @@ import tarfile
 import pytest
 
 from capabilities.rules.product import ROOT
-from dmsweb.launch import assets, broker, environment, p2p_packages
+from dmsweb.launch import assets, broker, environment, p2p_packages, prepare_child
 from dmsweb.launch.report import StartupError
 from node.peers.rules.hosting import P2P_VARIABLES
 
@@ -123,3 +125,16 @@ def test_only_used_files_of_verified_archives_are_extracted(monkeypatch, tmp_pat
     archive.write_bytes(b"changed")
     with pytest.raises(environment.SetupError, match="does not match its hash"):
         assets.fetch_libraries(lock, tmp_path, ["lib/*.js"])
+
+
+def test_migrations_run_with_the_garbage_collector(monkeypatch):
+    """Without it, the upgrade of a home of release 0.4 takes 800 MB."""
+    monkeypatch.setattr(prepare_child, "_prepare", lambda _: gc.isenabled())
+    thresholds, report = gc.get_threshold(), io.StringIO()
+    gc.disable()
+    try:
+        prepare_child._prepare_and_report(report)
+    finally:
+        gc.set_threshold(*thresholds)
+        gc.enable()
+    assert json.loads(report.getvalue()) == {"done": True}
