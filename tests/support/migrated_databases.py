@@ -57,6 +57,11 @@ def prepare_test_databases(databases: Mapping[str, Mapping[str, object]]) -> Non
             test["TEMPLATE"] = ensure_postgres_template(os.environ["DATABASE_URL"])
 
 
+def get_sqlite_template(alias: str) -> Path:
+    """Return the file of a migrated database, to copy from."""
+    return _sqlite().path("db", NAMES[alias])
+
+
 def ensure_postgres_template(url: str) -> str:
     """Return the name of a migrated database in the cluster of `url`, to make others from."""
     _postgres(url)

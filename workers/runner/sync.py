@@ -7,7 +7,7 @@ this loop, so instances need no locks of their own.
 import threading
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
-from functools import cache, partial
+from functools import partial
 from typing import Final
 from uuid import UUID
 
@@ -299,10 +299,12 @@ def _build_tasks(
     return tasks
 
 
-@cache
+_runners: dict[UUID, NodeRunner] = {}
+
+
 def get_node_runner(node_id: UUID) -> NodeRunner:
-    """Return the runner of a node in this process."""
-    return NodeRunner(node_id)
+    """Return the runner of a node in this process. Threads that ask at the same time get the same one."""
+    return _runners.get(node_id) or _runners.setdefault(node_id, NodeRunner(node_id))
 
 
 def get_local_runner() -> NodeRunner:
