@@ -14,6 +14,7 @@ from node.backup.models import BackupRepository
 from node.backup.rules.location import RepositoryLocation
 from node.backup.services import seal_repository_location
 from tests.support.require import require
+from tests.support.restic_repository import create_repository
 from tests.support.services import find_free_port, wait_for
 from workers.storage.backup.access import get_backup_work_path
 from workers.storage.backup.restic import Restic
@@ -24,12 +25,7 @@ S3_KEYS = {"AWS_ACCESS_KEY_ID": "the-access-key", "AWS_SECRET_ACCESS_KEY": "the-
 
 def set_up_repository(folder: Path) -> Restic:
     """Give the site of this process a new repository in a folder, without a schedule."""
-    Restic(RepositoryLocation(str(folder), KEY), get_backup_work_path("restic")).init()
-    return register_repository(folder)
-
-
-def register_repository(folder: Path) -> Restic:
-    """Let the site of this process use the repository that is in a folder."""
+    create_repository(folder, KEY)
     restic = Restic(RepositoryLocation(str(folder), KEY), get_backup_work_path("restic"))
     BackupRepository.objects.create(
         address=str(folder), sealed=seal_repository_location(restic.location), restic_id=restic.identity()

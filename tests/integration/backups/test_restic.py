@@ -14,6 +14,7 @@ from node.backup.rules.location import RepositoryLocation
 from node.backup.rules.tags import SnapshotTags
 from node.workers import stopping
 from tests.support.require import require
+from tests.support.restic_repository import create_repository
 from workers.storage.backup.restic import Restic
 
 TAGS = SnapshotTags(site="did:key:z6Mk", reason="request", node="1", folder="ab", name="data")
@@ -23,9 +24,8 @@ TAGS = SnapshotTags(site="did:key:z6Mk", reason="request", node="1", folder="ab"
 def restic(tmp_path_factory):
     require("restic")
     folder = tmp_path_factory.mktemp("restic")
-    made = Restic(RepositoryLocation(str(folder / "repository"), "the key"), folder / "a folder")
-    made.init()
-    return made
+    create_repository(folder / "repository", "the key")
+    return Restic(RepositoryLocation(str(folder / "repository"), "the key"), folder / "a folder")
 
 
 @pytest.fixture(scope="module")
@@ -102,7 +102,7 @@ def test_foreign_lock_with_the_same_host_name_is_kept(restic, saved, monkeypatch
     with pytest.raises(Refusal):
         list(chunks)
     with monkeypatch.context() as patch, pytest.raises(Refusal) as refusal:
-        patch.setattr("workers.storage.backup.restic.NUMBERS", replace(NUMBERS, backup_lock_wait_s=3.0))
+        patch.setattr("workers.storage.backup.restic.NUMBERS", replace(NUMBERS, backup_lock_wait_s=1.0))
         restic.check()
     assert refusal.value.code == "repository_locked"
     other.check()
