@@ -15,25 +15,33 @@ from celery.beat import ScheduleEntry
 from kombu.exceptions import OperationalError
 from redis import RedisError
 
+from node.wake import enqueue_now
 from node.workers.stopping import STOPPING, raise_if_stopping
 from tests.support.simulation.faults import Fate, Faults, Message
 from workers.runtime import beat
-from workers.runtime.periodic import get_entry_queue, send_periodic_tasks
+from workers.runtime.periodic import (
+    build_schedule_entries,
+    compute_stagger_s,
+    get_entry_name,
+    get_entry_queue,
+)
 from workers.runtime.pool import send_waiting
+from workers.runtime.schedule import BEAT_SCHEDULE
 
 if TYPE_CHECKING:
     from tests.support.simulation.machine import Machine
     from tests.support.simulation.site import Site
 
-# These look at the real machine: its engine's images, its firewall, its speed, and its certificates.
-MACHINE_TASKS = frozenset(
+# The entries of the beat schedule that always run: they replace lost messages, notice losses, or rest until they have
+# work. The others would take half of a simulation's time, so a test asks for those that it needs.
+USUAL_SWEEPS = frozenset(
     {
-        "workers.tasks.benchmark.sweep",
-        "workers.tasks.firewall.look",
-        "workers.tasks.images.look",
-        "workers.tasks.monitor.certificates",
+        *("sweep", "compare", "executors", "sites", "nodes", "expire-commitments", "hello", "outgoing"),
+        *("schedules", "hooks", "transfers", "notices", "gossip"),
     }
 )
+# These look at the real machine: its engine's images, its firewall, its speed, and its certificates.
+MACHINE_SWEEPS = frozenset({"images", "firewall", "benchmark", "certificates"})
 
 
 @dataclass(frozen=True)
@@ -48,12 +56,11 @@ class Broker(Faults):
 
     def __init__(self, site: Site, random: Random) -> None:
         super().__init__(random)
-        self.skipped_tasks = set(MACHINE_TASKS)
+        self.skipped_tasks = {BEAT_SCHEDULE[name]["task"] for name in MACHINE_SWEEPS}
         self.has_beat = True
         self.is_up = True
         self._site = site
         self._scheduler = site.world.scheduler
-        self._consumers: dict[str, Machine] = {}
         self._waiting: defaultdict[str, list[Delivery]] = defaultdict(list)
         self._stops = 0
 
@@ -65,14 +72,16 @@ class Broker(Faults):
 
     def start(self) -> None:
         self.is_up = True
-        for machine in dict.fromkeys(self._consumers.values()):
+        for machine in self._site.machines:
             if machine.is_up:
                 machine.spawn("connect", partial(self.connect, machine))
 
     def connect(self, machine: Machine) -> None:
-        """Let a worker consume its queues. As a real one does, it first sends each periodic task once."""
-        self._consumers |= dict.fromkeys(machine.queues, machine)
-        send_periodic_tasks(machine.queues)
+        """Send each periodic task of a worker's queues once, as a worker does that has connected."""
+        for position, entry in enumerate(build_schedule_entries(current_app, [machine.node_id]).values()):
+            queue = get_entry_queue(entry)
+            if queue in machine.queues and get_entry_name(entry) in self._site.world.sweeps:
+                enqueue_now(entry.task, queue=queue, after_s=compute_stagger_s(position))
 
     def send_task(
         self, sender: Machine, name: str, args: Sequence[object], queue: str, **options: Any
@@ -116,7 +125,7 @@ class Broker(Faults):
             return
         queue = delivery.message.receiver
         self._waiting[queue].append(delivery)
-        consumer = self._consumers.get(queue)
+        consumer = next((machine for machine in self._site.machines if queue in machine.queues), None)
         if consumer and consumer.is_up and not consumer.is_frozen and self._is_reached_by(consumer):
             for waiting in self._waiting.pop(queue):
                 consumer.spawn(waiting.message.name, partial(_run_task, waiting))
@@ -156,6 +165,8 @@ class _Beat(beat.Scheduler):
         self._lease = SimpleNamespace(acquire=self._acquire_lease)
 
     def apply_async(self, entry: ScheduleEntry, **_: object) -> None:
+        if get_entry_name(entry) not in self._site.world.sweeps:
+            return
         headers = entry.options["headers"] | {"celery_beat_task": True}
         try:
             self._simulated_broker.send_task(

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from django.db import connections
+from django.utils import timezone
 
 from dmsweb.database.sqlite.base import DatabaseWrapper
 from tests.support import migrated_databases
@@ -55,9 +56,16 @@ class Database:
         wrapper = DatabaseWrapper(connections.settings[alias] | options, alias)
         wrapper.connect()
         wrapper.connection.deserialize(content)
+        wrapper.connection.create_function("strftime", 2, _format_now)
         wrapper.execute_wrappers.append(self._execute)
         return wrapper
 
     def _execute(self, execute: Callable[..., Any], *arguments: Any) -> Any:
         self._guard()
         return execute(*arguments)
+
+
+def _format_now(pattern: str, moment: str) -> str:
+    """Answer Django's `Now()` from the simulated clock, which SQLite does not know."""
+    assert (pattern, moment) == ("%Y-%m-%d %H:%M:%f", "NOW")
+    return timezone.now().strftime("%Y-%m-%d %H:%M:%S.%f")

@@ -20,6 +20,7 @@ from tests.support.simulation.network import SimulatedTransport
 from tests.support.simulation.process import ProductProcess, Surroundings
 from tests.support.simulation.scheduler import Process
 from workers.runtime import lifecycle
+from workers.tasks.execute import take_over
 
 if TYPE_CHECKING:
     from tests.support.simulation.site import Site
@@ -111,12 +112,12 @@ class Machine:
     def queues(self) -> list[str]:
         return [format_node_queue(self.node_id)]
 
-    def start(self) -> None:
+    def start(self, *, is_first: bool = False) -> None:
         """Switch the machine on, and start its processes. They begin to work when the clock runs."""
         assert not self.is_up, f"{self.name} is up"
         self.has_power = True
         self._worker = self._create_process()
-        self.spawn("start", self._start_worker)
+        self.spawn("start", partial(self._start_worker, is_first=is_first))
 
     def crash(self) -> None:
         """Kill all processes, as `kill -9` does. The containers run on."""
@@ -175,12 +176,15 @@ class Machine:
         for executor in self.executors.values():
             executor.close()
 
-    def _start_worker(self) -> None:
-        """Do what the bootsteps of Celery's worker do."""
+    def _start_worker(self, *, is_first: bool) -> None:
+        """Do what the bootsteps of Celery's worker do. At the first start, the sweeps would find nothing."""
         node = lifecycle.load_own_node()
         assert lifecycle.prepare_node_takeover(node)
+        if is_first:
+            self.site.broker.intercept(take_over.name, times=1, lose=True)
         lifecycle.start_node_threads(node)
-        self.site.broker.connect(self)
+        if not is_first:
+            self.site.broker.connect(self)
 
     def _create_process(self) -> ProductProcess:
         environment = {

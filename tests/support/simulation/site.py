@@ -83,7 +83,7 @@ class Site(Machine):
         self.workers.append(worker)
         self._register_node(worker)
         self._onboard(worker)
-        worker.start()
+        worker.start(is_first=True)
         return worker
 
     def lend_to(self, borrower: Site, **payload: Any) -> None:
@@ -98,9 +98,9 @@ class Site(Machine):
         link = self.invoke("/dms/node/peers/invite", **payload)["Link"]
         other.invoke("/dms/node/peers/join", Link=link)
 
-    def start(self) -> None:
+    def start(self, *, is_first: bool = False) -> None:
         self.broker.start()
-        super().start()
+        super().start(is_first=is_first)
         self.spawn("beat", self.broker.run_beat)
 
     def crash(self) -> None:

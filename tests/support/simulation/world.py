@@ -20,6 +20,7 @@ from deployments.lifecycle.version.selectors import load_version_allocations, lo
 from deployments.models import DeploymentEvent
 from dmsweb.celery import app
 from tests.support.home import HOME
+from tests.support.simulation.broker import USUAL_SWEEPS
 from tests.support.simulation.container import Program
 from tests.support.simulation.database import UNREACHABLE_DATABASE, load_migrated_image
 from tests.support.simulation.machine import Machine, Offer
@@ -28,6 +29,7 @@ from tests.support.simulation.scheduler import NS, Scheduler
 from tests.support.simulation.site import Site, SiteImage
 from tests.support.simulation.standard_library import simulate_standard_library
 from workers.runner.health.runner import HealthCheckRunner
+from workers.runtime.schedule import BEAT_SCHEDULE
 
 # A Monday. It lies in the past, so that no real file looks old enough to be cleaned up.
 START = datetime(2026, 6, 1, 9, tzinfo=UTC)
@@ -44,6 +46,7 @@ class World:
         self.scheduler, self.folder, self.seed = scheduler, folder, seed
         self.network = Network(scheduler, self.create_random("network"))
         self.programs: dict[str, Program] = {}
+        self.sweeps = set(USUAL_SWEEPS)
         self._tolerated_errors = [UNREACHABLE_DATABASE]
 
     @property
@@ -74,9 +77,14 @@ class World:
         images = _install_pool(members)
         sites = [Site(self, *member, image) for member, image in zip(members, images, strict=True)]
         for site in sites:
-            site.start()
+            site.start(is_first=True)
         self.run_for(CHECK_S)
         return sites
+
+    def enable_sweeps(self, *names: str) -> None:
+        """Let further entries of the beat schedule run on all sites. Without names, let all of them run."""
+        assert BEAT_SCHEDULE.keys() >= set(names), f"the entries are {list(BEAT_SCHEDULE)}"
+        self.sweeps.update(names or BEAT_SCHEDULE)
 
     def run_for(self, seconds: float, *, step_s: float = 0) -> None:
         """Let time pass. With `step_s`, the clock moves in such steps, so that frequent timers fire less often."""
@@ -116,7 +124,7 @@ class World:
 
     def describe(self) -> str:
         """Return the newest timeline events of each site, and the containers of each machine."""
-        lines = [f"seed {self.seed}, after {self.now_s:.1f} s"]
+        lines = [f"seed {self.seed}, after {self.now_s:.1f} s, with only the sweeps {sorted(self.sweeps)}"]
         for site in self.sites:
             lines.append(f"{site.name}:")
             with site:
