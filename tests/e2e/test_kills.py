@@ -134,8 +134,12 @@ def test_services_outlive_a_killed_site_and_are_adopted(live: Site, services: di
     assert unharmed(live, services) == before
 
 
-def test_services_outlive_a_stopped_site_and_are_adopted(live: Site, services: dict[str, str]) -> None:
+def test_other_process_counts_need_a_restart_which_the_services_outlive(
+    live: Site, services: dict[str, str]
+) -> None:
     before = unharmed(live, services)
+    refused = live.up("--web", "3", check=False)
+    assert refused.returncode and "the number of its web processes is 1, not 3" in refused.stderr
     live.cli("down")
     live.up()
     assert unharmed(live, services) == before

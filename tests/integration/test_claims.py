@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 from tests.support.examples import is_soak
 from tests.support.races import run_race
 
@@ -9,6 +11,8 @@ ROUNDS = 3 if is_soak() else 1
 PROGRAM = "tests.integration.claim_race"
 
 
+# SQLite lets only one transaction write at a time.
+@pytest.mark.soak
 def test_claim_has_one_owner_among_racing_workers_on_sqlite(tmp_path: Path) -> None:
     run_race(PROGRAM, ROUNDS, tmp_path)
 

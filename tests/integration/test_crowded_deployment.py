@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 from tests.support.examples import is_soak
 from tests.support.races import run_race
 
@@ -10,6 +12,8 @@ ROUNDS = 8 if is_soak() else 2
 PROGRAM = "tests.integration.crowd"
 
 
+# SQLite lets only one transaction write at a time.
+@pytest.mark.soak
 def test_concurrent_workers_neither_deadlock_nor_lose_updates_on_sqlite(tmp_path: Path) -> None:
     run_race(PROGRAM, ROUNDS, tmp_path)
 

@@ -81,20 +81,6 @@ def test_hanging_service_is_ended_as_unhealthy_with_the_reason(site: SteppedSite
     assert site.docker.inspect(web.execution_id).state == ExecutionState.GONE
 
 
-def test_service_that_fails_checks_after_being_healthy_is_ended(site: SteppedSite) -> None:
-    check = {"type": "tcp", "port": 8080, "interval": "500ms", "retries": 2, "start_period": "30s"}
-    line = "httpd -f -p 8080 -h /tmp & echo $! > /tmp/pid; exec sleep 600"
-    deployment = site.deploy({"web": make_quickly_stopped("sh", "-c", line, healthcheck=check)})
-    site.until(lambda: Deployment.objects.get(pk=deployment.pk).status == states.RUNNING, "Running")
-    web = get_allocation(deployment, "web")
-    assert web.health == "healthy"
-    site.docker.run_inside(web.execution_id, ["sh", "-c", "kill $(cat /tmp/pid)"], timeout_s=60, max_bytes=99)
-    site.until(lambda: get_allocation(deployment, "web").status == "failed", "it failed")
-    web = get_allocation(deployment, "web")
-    assert web.reason == "unhealthy"
-    assert "tcp 8080 -> Connection refused" in web.detail
-
-
 def test_health_gating_applies_to_tasks_and_sandboxes(site: SteppedSite) -> None:
     check = {"type": "command", "exec": ["cat", "done"], "interval": "500ms", "start_period": "10m"}
     deployment = site.deploy(

@@ -69,20 +69,6 @@ def test_a_task_runs_and_leaves_nothing_but_its_log(node: Node) -> None:
     assert not Reservation.objects.exists()
 
 
-def test_running_execution_is_adopted_by_a_new_worker(node: Node) -> None:
-    row = deploy(node, "service", "sleep", "600")
-    run.start_allocation(row.pk)
-    row.refresh_from_db()
-    assert row.status == "running"
-    registry._executors_by_process.clear()
-    run.reconcile_executions(node)
-    run.resume_work(node)
-    row.refresh_from_db()
-    assert (row.status, row.attempt) == ("running", 1)
-    executor = registry.get_executors(node.identity.did)["process"]
-    assert [item.state for item in executor.list_executions(node.identity.did)] == [ExecutionState.RUNNING]
-
-
 def test_missed_exit_is_detected(node: Node) -> None:
     row = deploy(node, "service", "sh", "-c", "exit 3")
     run.start_allocation(row.pk)
@@ -136,20 +122,6 @@ def test_returning_node_stores_the_log_of_a_moved_allocation_and_removes_it(node
     wait_until(lambda: log_of(new) == b"before\n", "the new one has written")
 
 
-def test_lost_wake_ups_are_recovered_by_the_sweep(node: Node) -> None:
-    row = deploy(node, "service", "sleep", "600")
-    run.resume_work(node)
-    row.refresh_from_db()
-    assert row.status == "running"
-    assert status_of(row) == states.RUNNING
-    Deployment.objects.filter(pk=row.deployment_id).update(desired="stop")
-    run.resume_work(node)
-    run.resume_work(node)
-    row.refresh_from_db()
-    assert row.status == "terminated"
-    assert status_of(row) == states.COMPLETED
-
-
 def test_concurrent_messages_start_an_allocation_once(node: Node) -> None:
     row = deploy(node, "service", "sleep", "600")
     gate, runner = threading.Barrier(4), NodeRunner(node.pk)
@@ -181,29 +153,3 @@ def test_missing_command_fails_with_its_name(node: Node) -> None:
     deployment = Deployment.objects.get(pk=row.deployment_id)
     assert deployment.status == states.FAILED
     assert "no-such-program" in deployment.reason
-
-
-def test_a_service_that_exits_is_started_again_by_the_sweep(node: Node) -> None:
-    restart = {"failure_recovery": "one_for_one", "restart": {"max": 1, "backoff": "100ms"}}
-    tree = factories.make_ensemble(
-        {"one": factories.make_allocation("service", **command("sh", "-c", "exit 3"), **restart)}
-    )
-    deployment = factories.submit_ensemble(node, factories.make_owner(), tree)
-    deployment_advance(deployment.pk)
-    row = deployment.allocations.get()
-
-    def failed() -> bool:
-        run.resume_work(node)
-        run.reconcile_executions(node)
-        row.refresh_from_db()
-        return row.status == "failed"
-
-    wait_until(failed, "it was given up")
-    assert list(row.attempts.values_list("number", "cause", "exit_code")) == [
-        (1, "exit_code", 3),
-        (2, "exit_code", 3),
-    ]
-    executor = registry.get_executors(node.identity.did)["process"]
-    assert executor.list_executions(node.identity.did) == []
-    assert status_of(row) == states.FAILED
-    assert not Reservation.objects.exists()

@@ -1,5 +1,6 @@
 """A node carries out the plan of a private network before a start, also if its engine loses an answer."""
 
+from datetime import timedelta
 from types import SimpleNamespace
 
 import pytest
@@ -14,6 +15,8 @@ from tests.support.deployments.fake_routers import FakeRouters, enable_engine, m
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import build_unreachable_error
 from workers.network import membership_sync
+from workers.runner import start_actions
+from workers.runner.job import InstanceWork
 
 pytestmark = pytest.mark.django_db
 
@@ -48,6 +51,19 @@ def test_network_plan_is_applied_despite_lost_engine_responses(router, monkeypat
     membership_sync.apply_pending_network_plan(router.deployment_id)
     router.refresh_from_db()
     assert router.parsed_report.generation == router.parsed_plan.generation
+
+
+def test_network_plan_is_applied_before_an_instance_is_launched(router, monkeypatch):
+    engine_with(monkeypatch, [])
+    # After so long, a start no longer waits for the links to other machines.
+    Router.objects.update(changed_at=timezone.now() - timedelta(hours=1))
+    reports = []
+    monkeypatch.setattr(
+        start_actions, "_launch", lambda _: reports.append(Router.objects.get(pk=router.pk).parsed_report)
+    )
+    list(start_actions.start_instance(InstanceWork(router.deployment.allocations.get(name="web"))))
+    (report,) = reports
+    assert report and report.generation == router.parsed_plan.generation
 
 
 def test_membership_sync_retries_soon_while_the_engine_is_down(router, monkeypatch):

@@ -8,7 +8,13 @@ from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
 from deployments.access.open.routes import resolve_service_route
-from deployments.access.open.traffic import INTERVAL_S, INTERVALS, mark_instances_busy, record_service_load
+from deployments.access.open.traffic import (
+    INTERVAL_S,
+    INTERVALS,
+    mark_instances_busy,
+    read_requests_in_flight,
+    record_service_load,
+)
 from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.allocation.rules.assignments import DesiredAction
 from deployments.lifecycle.allocation.services.assignments import list_node_assignments
@@ -259,3 +265,10 @@ def test_autoscale_settings_round_trip_and_are_not_sent_to_providers():
 def test_invalid_autoscale_bounds_are_refused_with_a_reason(given, said):
     with pytest.raises(Refusal, match=said):
         factories.parse_or_refuse(given)
+
+
+def test_one_long_request_is_not_measured_as_slightly_more_than_one():
+    now = timezone.now()
+    for back in range(1, INTERVALS + 1):
+        record_service_load("key", "llm", 1.002, now - timedelta(seconds=back * INTERVAL_S))
+    assert read_requests_in_flight("key", "llm", now) == 1

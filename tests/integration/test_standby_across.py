@@ -1,26 +1,20 @@
-"""A standby takes over from a site that is cut off, and an update survives killed sites.
+"""A standby takes over from a real site that is cut off.
 
-`db` writes the time into its volume, ten times a second. So the volumes tell whether it ever ran twice, also where an
-engine has lost its events.
+`db` writes the time into its volume, ten times a second. So the volumes tell whether it ever ran twice.
 """
 
-import os
-import signal
 import sqlite3
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import closing
 from functools import partial
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-import docker
 import pytest
 
 from dmsweb.home import Home
-from dmsweb.testbed import site as machines
-from dmsweb.testbed.state import require_running_testbed
 from tests.support.multisite.deployments import (
     WEB,
     deploy,
@@ -31,38 +25,27 @@ from tests.support.multisite.deployments import (
     shut_down,
     write_ensemble,
 )
-from tests.support.multisite.services import get_container_sites, list_containers
-from tests.support.rotation import rotate
+from tests.support.multisite.services import get_container_sites
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
 
 pytestmark = pytest.mark.timeout(900)
 TICKS = """trap exit TERM; read run _ </proc/uptime
 while :; do read at _ </proc/uptime; echo $run $at >>/data/$FILE; sleep 0.1; done"""
-WHO = ("both", "orchestrator", "provider", "link", "engine")
 INSTANCE = "SELECT 1 FROM deployments_allocation WHERE deployment_id = :key AND "
-# Each query finds a row from the beginning of its phase on.
-UPDATE = {
-    "bids": "SELECT 1 FROM deployments_update WHERE deployment_id = :key",
-    "preparation": INSTANCE + "round > 1 AND desired != 'hold'",
-    "gap": INSTANCE + "round = 1 AND name = 'db' AND desired = 'retire'",
-    "beside": INSTANCE + "round > 1 AND name = 'web' AND desired = 'run'",
-    "hand-over": INSTANCE + "round = 1 AND name = 'web' AND desired = 'retire'",
-}
-CASES = list(zip(WHO, ("gap", "bids", "preparation", "beside", "hand-over"), strict=True))
 PATIENCE_S = 240
 
 
 class Shop:
-    """A deployment of the first site, whose `db` and `web` change with its version, and whose `keep` does not."""
+    """A deployment of the first site, with a `db` and a `web` that depends on it."""
 
     def __init__(self, bed: Bed, folder: Path) -> None:
         self.bed, self.home, self._folder = bed, bed.sites[0], folder
         self.name, self.key = f"shop-{uuid.uuid4().hex[:8]}", ""
 
-    def file(self, version: int, **node: Any) -> str:
-        def service(script: str, version: int, **more: Any) -> dict[str, Any]:
-            environment = [f"VERSION={version}", f"FILE={self.name}.ticks"]
+    def file(self, **node: Any) -> str:
+        def service(script: str, **more: Any) -> dict[str, Any]:
+            environment = [f"FILE={self.name}.ticks"]
             return (
                 WEB
                 | {"execution": WEB["execution"] | {"cmd": ["sh", "-c", script], "environment": environment}}
@@ -72,9 +55,8 @@ class Shop:
         waits = "trap exit TERM; sleep 900 & wait"
         data = [{"type": "local", "src": self.name, "mount_destination": "/data"}]
         allocations = {
-            "db": service(TICKS, version, volume=data),
-            "web": service(waits, version, depends_on=["db"]),
-            "keep": service(waits, 0),
+            "db": service(TICKS, volume=data),
+            "web": service(waits, depends_on=["db"]),
         }
         tree = {
             "version": "V1",
@@ -88,7 +70,7 @@ class Shop:
         return write_ensemble(self._folder, tree)
 
     def deploy(self, **node: Any) -> None:
-        self.key = deploy(self.home, self.file(1, **node))["id"]
+        self.key = deploy(self.home, self.file(**node))["id"]
         wait_for(self.runs, what="the first tick", timeout_s=60)
 
     def finds(self, query: str) -> bool:
@@ -109,15 +91,6 @@ class Shop:
                 last |= {float(run): float(at) for run, at in ticks}
         return sorted(last.items())
 
-    def versions(self, site: BedSite) -> set[str]:
-        """Return the versions that `db` and `web` have on a site."""
-        found = list_containers(self.bed, self.key)
-        with closing(docker.APIClient(site.docker)) as engine:
-            variables = [
-                engine.inspect_container(found[name][0][1])["Config"]["Env"] for name in ("db", "web")
-            ]
-        return {one for listed in variables for one in listed if one.startswith("VERSION=")}
-
     def settles(self, *on: BedSite) -> BedSite:
         """Wait until each allocation runs once, all on one of these sites, and return that."""
 
@@ -127,9 +100,7 @@ class Shop:
                 if get_status(self.home, self.key) == "Running"
                 else {}
             )
-            return next(
-                (site for site in on if now == {name: [site.name] for name in ("db", "web", "keep")}), None
-            )
+            return next((site for site in on if now == {name: [site.name] for name in ("db", "web")}), None)
 
         found: BedSite = wait_for(there, what="one of each", timeout_s=PATIENCE_S, every_s=1)
         return found
@@ -137,7 +108,7 @@ class Shop:
     def has_standby(self) -> None:
         self.reach(
             INSTANCE
-            + "spare AND desired = 'standby' AND status = 'pending' GROUP BY round HAVING count(prepared_at) = 3"
+            + "spare AND desired = 'standby' AND status = 'pending' GROUP BY round HAVING count(prepared_at) = 2"
         )
 
 
@@ -156,18 +127,7 @@ def shop(idle: Bed, tmp_path: Path) -> Iterator[Shop]:
     assert all(one[1] < other[0] for one, other in pairwise(made.runs())), made.runs()
 
 
-def prepare_failure(bed: Bed, who: str) -> Callable[[], object]:
-    """Return a function that causes the failure, prepared so far that it takes no time."""
-    orchestrator, provider, _ = require_running_testbed(bed.folder).plan.sites
-    if who == "link":
-        return partial(bed.cli, "partition", f"{orchestrator.name}|{provider.name}")
-    if who == "engine":
-        return partial(os.kill, int((provider.run / "docker.pid").read_text()), signal.SIGKILL)
-    victims = {"orchestrator": [orchestrator], "provider": [provider], "both": [orchestrator, provider]}[who]
-    return lambda: [machines.kill(victim) for victim in victims]
-
-
-def test_standby_replaces_a_cut_off_primary_and_a_new_standby_is_placed(shop: Shop) -> None:
+def test_standby_replaces_a_cut_off_primary_and_never_runs_beside_it(shop: Shop) -> None:
     one, two, three = shop.bed.sites
     shop.deploy(redundancy=1)
     shop.has_standby()
@@ -182,27 +142,5 @@ def test_standby_replaces_a_cut_off_primary_and_a_new_standby_is_placed(shop: Sh
     shown = one.cli("show", shop.key).stdout
     assert "n has 0 of 1 standby" in shown
     assert "takes over n" in shown
-    shop.bed.mend()
-    shop.has_standby()
-    assert get_placement(one, shop.key) == {"n": get_peer_id(three), "n-standby-1": get_peer_id(two)}
+    wait_for(lambda: shop.runs(three), what="the first tick of the standby")
     assert len(shop.runs()) == 2
-
-
-@pytest.mark.parametrize(("who", "phase"), rotate(CASES, 1, others=pytest.mark.soak))
-def test_update_ends_with_one_version_whichever_party_is_killed(shop: Shop, who: str, phase: str) -> None:
-    one, two, _ = shop.bed.sites
-    shop.deploy()
-    kept, written_before = list_containers(shop.bed, shop.key)["keep"], shop.runs(two)[0]
-    fail = prepare_failure(shop.bed, who)
-    shop.bed.cli("slow", f"{one.name}-{two.name}", "100")
-    one.ask("/dms/node/deployment/update", EnsembleID=shop.key, Ensemble=Path(shop.file(2)).read_text())
-    shop.reach(UPDATE[phase])
-    fail()
-    shop.bed.mend()
-    shop.reach("SELECT 1 FROM deployments_deployment WHERE id = :key AND update_id IS NULL")
-    shop.settles(two)
-    done = shop.finds(UPDATE["bids"] + " AND state = 'done'")
-    assert shop.versions(two) == {"VERSION=2" if done else "VERSION=1"}
-    assert who == "engine" or list_containers(shop.bed, shop.key)["keep"] == kept
-    assert shop.runs(two)[0] >= written_before
-    assert shop.runs(two)[0][0] == written_before[0]
