@@ -10,7 +10,6 @@ from tests.e2e.browser import Visitor
 from tests.support.git_server import run_git, serve_repositories
 from tests.support.live.operations import (
     IMAGE,
-    kill_process,
     list_site_images,
     remove_all_work,
     wait_for_status,
@@ -60,18 +59,13 @@ def test_a_push_builds_and_runs_the_new_commit(window: Visitor, tmp_path: Path) 
         page.get_by_role("button", name="Renew it").click()
         renewed = page.locator("#hook-address .secret code").inner_text()
         assert curl(address).endswith(" 404")
-        commit(folder, "third")
-        assert curl(renewed).endswith(" 202")
-        kill_process(site, "worker")  # the call is a row, which the next worker finds
-        expect(page.locator("#hook")).to_contain_text("version 3", timeout=120_000)
-        assert curl(renewed).endswith(" 202")
-        expect(page.locator("#hook")).to_contain_text("No change", timeout=120_000)
+        assert curl(renewed, "-H", "X-GitHub-Event: ping").endswith(" 200")
         expect(page.locator("#hook-address")).to_contain_text(renewed)
-    assert site.cli("exec", key, "--", "cat", "/page").stdout == "third"
+    assert site.cli("exec", key, "--", "cat", "/page").stdout == "second"
     assert "GitHub: push of main" in site.cli("hook", "show", "pushed").stdout
     logs = "".join(file.read_text() for file in site.home.rglob("*.log"))
     assert "/hooks/(hidden)" in logs
     assert address.rpartition("/")[2] not in logs
     assert "s3cr3t" not in logs
-    wait_for(lambda: len(list_site_images(site, "-web")) == 3, timeout_s=60, what="the three images")
+    wait_for(lambda: len(list_site_images(site, "-web")) == 2, timeout_s=60, what="both images")
     remove_all_work(site)

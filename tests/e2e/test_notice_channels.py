@@ -76,3 +76,13 @@ def test_an_open_page_shows_a_new_notice_and_the_outcome_of_a_test(
     notice.click()
     expect(page.locator("#deployment-head")).to_contain_text("doomed")
     expect(page.locator(".bell-count")).to_have_count(0)
+
+
+def test_only_unwatched_runs_send_notices(site: Site, hooks: WebhookReceiver) -> None:
+    secret = site.ask(f"{CHANNEL}/add", Name="ci", SecretURL=hooks.url)["Secret"]
+    job = ("--cpu", "0.1", "dms.local/base:1", "false")
+    assert site.cli("run", "--name", "attached", *job, check=False).returncode == 1
+    site.cli("run", "--detach", "--name", "unwatched", *job)
+    wait_for(lambda: hooks.got, timeout_s=60, what="the notice")
+    (notice,) = (request.verified(secret) for request in hooks.got)
+    assert notice["type"] == "failed" and "unwatched" in notice["data"]["title"]

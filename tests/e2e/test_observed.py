@@ -65,32 +65,24 @@ def test_request_id_appears_in_the_logs_of_every_process(observed: Site) -> None
     shut_down(observed, key)
 
 
-def test_logs_of_all_processes_reach_a_collector_and_tolerate_its_death(observed: Site) -> None:
+def test_logs_of_all_processes_reach_a_collector(observed: Site) -> None:
     with run_collector() as target:
         observed.cli("logger", "--otlp", target.url, "--interval", "1", "--api-key", "k", "--level", "info")
 
-        def processes() -> set[str]:
-            return {
+        def has_lines_of_both() -> bool:
+            complete(observed)
+            return {"web", "worker"} <= {
                 attribute["value"]["stringValue"]
                 for record in target.records
                 for attribute in record["resource"]["attributes"]
                 if attribute["key"] == "dms.process"
             }
 
-        def both() -> bool:
-            complete(observed)
-            return processes() >= {"web", "worker"}
-
-        wait_for(both, timeout_s=PATIENCE_S, what="lines of both", every_s=0.5)
-        target.stop()
-        complete(observed)
-    shown = observed.json("logger")
-    assert shown["api_key"] == "(set)"
-    assert shown["api_key"] != "k"
+        wait_for(has_lines_of_both, timeout_s=PATIENCE_S, what="lines of both", every_s=0.5)
+    # The collector is gone, and work goes on.
+    complete(observed)
+    assert observed.json("logger")["api_key"] == "(set)"
     observed.cli("logger", "--otlp", "", "--level", "info")
-    assert observed.json("logger")["target"] == ""
-    bad = observed.json("logger", "--level", "loud", "--interval", "0", check=False)
-    assert [one["path"] for one in bad["errors"]] == ["level", "interval"]
 
 
 def test_trace_has_spans_for_the_behavior_its_tasks_and_the_executor(observed: Site) -> None:

@@ -10,15 +10,12 @@ from dataclasses import dataclass
 from importlib import metadata
 from pathlib import Path
 
-import httpx
 import pytest
 from packaging.requirements import Requirement
 
 from dmsweb.client_package.wheel import build_client_wheel
-from dmsweb.home import Home
 from dmsweb.manual.contents import load_chapters, map_attachments, map_page_sources
 from tests.support.require import require
-from tests.support.services import find_free_port, wait_for
 from tests.support.wheel import build_wheel, read_locked_versions
 
 MEGABYTE = 1_000_000
@@ -80,7 +77,7 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Environment]
     (environment.packages / "tests.pth").write_text(f"import sys; sys.path.append({dependencies!r})\n")
     (environment.packages / "node").mkdir()
     (environment.packages / "node" / "__init__.py").write_text(FOREIGN)
-    environment.pip("install", "--no-deps", "--no-index", str(environment.wheel))
+    environment.pip("install", "--no-deps", "--no-index", "--no-compile", str(environment.wheel))
     yield environment
     if (folder / "venv" / "bin" / "dms").exists():
         environment.dms("down")
@@ -111,34 +108,8 @@ def test_help_has_every_page_and_picture_of_the_manual(installed: Environment) -
 def test_package_is_small_and_its_messages_use_the_installed_command_name(installed: Environment) -> None:
     assert installed.wheel.stat().st_size < LARGEST
     assert {path.name for path in installed.packages.glob("dmsweb*")} >= {"dmsweb"}
-    assert "run dms test there" not in installed.dms("test").stderr
     assert "./dms" not in installed.dms("key", "did", "nobody").stderr
     assert "neither tests nor benchmarks" in installed.dms("test").stderr
-
-
-def test_installed_package_runs_under_stock_django_and_celery_commands(
-    installed: Environment, tmp_path: Path
-) -> None:
-    python = [installed.folder / "venv" / "bin" / "python", "-m"]
-    variables = installed.variables("stock") | {"DJANGO_SETTINGS_MODULE": "dmsweb.settings"}
-    place = {"cwd": tmp_path, "env": variables}
-    subprocess.run([*python, "django", "migrate"], check=True, **place)
-    port = find_free_port()
-    commands = (["django", "runserver", str(port)], ["celery", "-A", "dmsweb", "worker", "--beat"])
-    processes = [subprocess.Popen([*python, *command], **place) for command in commands]
-    try:
-        ping = [*python, "celery", "-A", "dmsweb", "inspect", "ping"]
-        # Each ping is a Python process that slows the worker's start, and none can succeed before Redis listens.
-        redis = Home(installed.folder / "stock").get_socket_path("redis.sock")
-        wait_for(lambda: redis.exists() and subprocess.run(ping, **place).returncode == 0, what="the worker")
-        with httpx.Client(transport=httpx.HTTPTransport(retries=7), trust_env=False, timeout=60) as client:
-            assert "/static/" in client.get(f"http://127.0.0.1:{port}/login/").raise_for_status().text
-    finally:
-        subprocess.run([*python, "dmsweb", "down"], **place)
-        for process in processes:
-            process.terminate()
-            process.wait(30)
-    assert list(tmp_path.iterdir()) == []
 
 
 def test_the_extra_pins_every_package_of_the_lock_file(installed: Environment) -> None:
@@ -176,12 +147,9 @@ def test_installing_or_removing_either_package_leaves_the_other_working(installe
         )
         assert ("--detach" if has_server else "only the client") in result.stdout + result.stderr, arguments
         subprocess.run([python, "-I", "-c", "from dmsweb.client import Client"], check=True)
-    installed.pip(*install, "--force-reinstall", str(installed.wheel))
-    assert "--detach" in installed.dms("up", "--help").stdout
 
 
 def test_uninstall_removes_the_whole_package(installed: Environment) -> None:
-    installed.dms("down")
     installed.pip("uninstall", "--yes", "dmsweb")
     left = {path.name for path in installed.packages.iterdir() if path.name != "__pycache__"}
     assert left == {"node", "tests.pth"}

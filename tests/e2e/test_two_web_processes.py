@@ -31,7 +31,7 @@ from tests.support.site import ROOT, Site, running_site
 
 LEASE_S = 3
 SMALL = {"DMS_LOG_FOLLOWERS_MAX": "2", "DMS_SUPPLY_LEASE_S": str(LEASE_S)}
-SERVES = "echo hello | tee /tmp/index.html; httpd -f -p 7000 -h /tmp"
+SERVES = "trap exit TERM; echo hello | tee /tmp/index.html; httpd -f -p 7000 -h /tmp & wait"
 PASSWORD = "correct horse battery"
 WAIT_S = 30
 
@@ -180,13 +180,6 @@ def test_a_connection_counts_again_after_redis_was_wiped(first: Web, second: Web
         assert not second.follows(key)
 
 
-def test_slot_of_a_killed_process_is_released(site: Site, first: Web, key: str) -> None:
-    with further_web(site) as third, only_place(third, key):
-        assert not first.follows(key)
-        os.kill(third.pid, signal.SIGKILL)
-        wait_for(lambda: first.follows(key), what="the end of the lease")
-
-
 def test_failed_logins_are_counted_across_processes(first: Web, second: Web) -> None:
     with_password(first.site, "dora")
     assert second.logs_in("dora", PASSWORD)
@@ -296,6 +289,13 @@ def test_either_process_reports_the_metrics_of_both(first: Web, second: Web) -> 
     for web in (first, second):
         web.ask("/dms/user/list")
     assert [counted(first), counted(second)] == [before + 2] * 2
+
+
+def test_slot_of_a_killed_process_is_released(first: Web, second: Web, key: str) -> None:
+    with only_place(second, key):
+        assert not first.follows(key)
+        os.kill(second.pid, signal.SIGKILL)
+        wait_for(lambda: first.follows(key), what="the end of the lease")
 
 
 def test_login_works_and_limits_apply_per_process_while_redis_is_unresponsive(

@@ -16,6 +16,8 @@ import django
 from hypothesis import HealthCheck, Phase, given, seed, settings
 from hypothesis import strategies as st
 
+from tests.support.examples import count_examples
+
 GIB = 1 << 30
 CENTICORES = 200
 PORTS = range(20_000, 20_004)
@@ -155,7 +157,7 @@ def last_of(fight: Fight, threads: int) -> None:
         (1, (), 3),
         (110, (20_000,), 1),
     ]
-    for number, (centicores, static, dynamic) in enumerate(rounds * 3):
+    for number, (centicores, static, dynamic) in enumerate(rounds * count_examples(3)):
         fight.clear()
         names = [f"{number}-{thread}" for thread in range(threads)]
         wins = run_in_threads([partial(fight.commit, name, centicores, static, dynamic) for name in names])
@@ -177,7 +179,7 @@ def main(threads: int, seed_value: int) -> None:
 
     @seed(seed_value)
     @settings(
-        max_examples=15,
+        max_examples=count_examples(15),
         deadline=None,
         database=None,
         phases=[Phase.generate],

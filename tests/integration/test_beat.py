@@ -28,7 +28,7 @@ from workers.runtime import beat
 from workers.runtime.periodic import PAUSE_HEADER
 from workers.runtime.schedule import EACH_NODE, every
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.ci, pytest.mark.postgresql, pytest.mark.django_db(transaction=True)]
 
 
 @dataclass

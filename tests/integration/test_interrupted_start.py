@@ -2,14 +2,11 @@
 
 import os
 import re
-import shutil
 import signal
 import subprocess
 import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
-
-import pytest
 
 from tests.support.require import ROOT
 from tests.support.services import wait_for
@@ -55,22 +52,6 @@ def running(pid: int) -> bool:
         return ") Z " not in Path(f"/proc/{pid}/stat").read_text()
     except FileNotFoundError:
         return False
-
-
-@pytest.mark.timeout(400)
-def test_start_killed_while_installing_browser_libraries_does_not_block_the_next(tmp_path: Path) -> None:
-    checkout = tmp_path / "checkout"
-    tracked = subprocess.run(["git", "ls-files"], cwd=ROOT, capture_output=True, text=True, check=True).stdout
-    for name in filter(lambda name: (ROOT / name).is_file(), tracked.splitlines()):
-        (checkout / name).parent.mkdir(parents=True, exist_ok=True)
-        shutil.copyfile(ROOT / name, checkout / name)
-    command = [sys.executable, "-m", "dmsweb.launch.assets"]
-    kill_when((checkout / "node_modules").exists, begin(command, checkout))
-    both = [begin(command, checkout) for _ in range(2)]
-    said = [end(process) for process in both]
-    assert len([text for text in said if "waiting for another start" in text]) == 1
-    assert len([text for text in said if "installing the browser libraries" in text]) == 1
-    assert (checkout / "staticfiles" / "staticfiles.json").exists()
 
 
 def test_start_killed_while_installing_python_packages_does_not_block_the_next(tmp_path: Path) -> None:

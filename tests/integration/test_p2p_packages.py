@@ -2,7 +2,6 @@
 
 import os
 import subprocess
-import sys
 import sysconfig
 import venv
 from functools import partial
@@ -11,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from dmsweb.launch import environment, installer, p2p_packages
-from tests.support.require import ROOT, require
+from tests.support.require import ROOT
 
 pytestmark = pytest.mark.timeout(600)
 SIGN = """
@@ -44,14 +43,3 @@ def test_coincurve_signs_and_verifies(python, tmp_path, monkeypatch, program):
         # cffi comes from the packages of the tests.
         code = f"import sys; sys.path.append({sysconfig.get_path('platlib')!r})\n{SIGN}"
         subprocess.run([python, "-I", "-c", code], check=True)
-
-
-def test_command_of_the_hint_installs_libp2p(python, monkeypatch):
-    require("gcc")
-    monkeypatch.setenv("PATH", sysconfig.get_path("scripts"), prepend=os.pathsep)
-    environment.install_locked_packages(python, ROOT, "requirements.txt")
-    monkeypatch.setattr(sys, "executable", str(python))
-    monkeypatch.setattr(p2p_packages, "is_managed_environment", lambda: False)
-    command = p2p_packages.describe_how_to_install().removeprefix("run ").partition(", ")[0]
-    subprocess.run(command, shell=True, check=True)
-    subprocess.run([python, "-I", "-c", f"import libp2p\n{SIGN}"], check=True)

@@ -32,7 +32,7 @@ def url():
         yield found
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def tls_url():
     with run_postgres(port=find_free_port(), tls=True) as url:
         yield url
@@ -54,6 +54,7 @@ def test_a_server_that_does_not_listen_on_an_address_of_the_machine_is_noticed(u
     ],
 )
 def test_a_machine_with_a_network_of_one_address_is_admitted(tls_url, own, other, admitted):
+    """The server only parses the rules, and never loads them."""
     with psycopg.connect(tls_url, autocommit=True) as server:
         file = Path(server.execute("SHOW hba_file").fetchone()[0])
         file.write_text("\n".join(build_hba_rules(own)))

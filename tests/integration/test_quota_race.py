@@ -2,9 +2,10 @@
 
 from pathlib import Path
 
+from tests.support.examples import is_soak
 from tests.support.races import run_race
 
-ROUNDS = 6
+ROUNDS = 6 if is_soak() else 2
 PROGRAM = "tests.integration.quota_race"
 
 

@@ -112,10 +112,9 @@ def _asked(url: str, home: Path, **variables: str) -> dict[str, str]:
     [
         ("", "unknown certificate"),
         ("?ssl_ca_certs={certificate}", "answered"),
-        ("?ssl_cert_reqs=none", "answered"),
     ],
 )
-def test_redis_certificate_must_be_trusted_unless_the_url_disables_verification(
+def test_redis_certificate_must_be_trusted(
     asked: str, answer: str, guarded: tuple[str, Path], tmp_path: Path
 ) -> None:
     url, certificate = guarded

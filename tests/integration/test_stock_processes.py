@@ -1,11 +1,16 @@
-"""Web processes, workers and beat without a supervisor: their Redis, `./dms` beside them, and what they lack."""
+"""A site without a supervisor, from the README's stock commands of Django and Celery. The tests run in order."""
 
+import json
 import os
+import re
 import signal
-import socket
+import subprocess
 from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
 
 import httpx
+import psutil
 import pytest
 import redis
 
@@ -14,207 +19,205 @@ from dmsweb.launch import keeper
 from dmsweb.launch.broker import build_embedded_broker_url, is_broker_responding
 from dmsweb.launch.processes import members
 from dmsweb.launch.report import StartupError
-from tests.support.migrated_databases import copy_into_home
+from node.periodic.lease import KEY
+from tests.support.hanging_registry import run_hanging_registry
+from tests.support.live import operations
 from tests.support.plain_django_site import DjangoCommands, interrupt, stop_afterwards
-from tests.support.rotation import rotate
+from tests.support.require import ROOT, require
 from tests.support.services import find_free_port, wait_for
 from workers.runtime.queues import SITE_QUEUES
+from workers.runtime.schedule import BEAT_SCHEDULE
 
 pytestmark = pytest.mark.timeout(600)
+WEB, WORKER = "python manage.py runserver", "celery -A dmsweb worker --beat"
+STOP_LIMIT_S = 10
+TASK = operations.make_ensemble("echo hello", kind="task")
 
 
-@pytest.fixture
-def stock(tmp_path) -> Iterator[DjangoCommands]:
-    with stop_afterwards(DjangoCommands(tmp_path / "home")) as made:
-        copy_into_home(made.home)
-        yield made
+@pytest.fixture(scope="module")
+def stock(tmp_path_factory) -> Iterator[DjangoCommands]:
+    """An empty home, whose Redis will have a password."""
+    require("docker")
+    settings = {
+        "DMS_PORT": str(find_free_port()),
+        "DMS_BROKER_LISTEN": f"127.0.0.1:{find_free_port()}",
+        "DMS_ONBOARD_MIN_PERCENT": "1",
+        "DMS_PERIODIC_NOTED_S": "0",
+    }
+    with stop_afterwards(DjangoCommands(tmp_path_factory.mktemp("stock") / "home", settings)) as commands:
+        yield commands
 
 
-def redis_pid(home: Home) -> int:
-    try:
-        with redis.Redis.from_url(build_embedded_broker_url(home)) as client:
-            return int(client.info()["process_id"])
-    except redis.ConnectionError:
-        return 0
+@pytest.fixture(scope="module")
+def web(stock) -> subprocess.Popen[bytes]:
+    process = stock.start(WEB)
+    stock.says(process, "startup complete")
+    return process
 
 
-def get(stock: DjangoCommands, path: str) -> httpx.Response:
-    url = wait_for(lambda: stock.site.document["url"], what="the address")
-    return httpx.get(f"{url}{path}", trust_env=False, timeout=60)
+@pytest.fixture(scope="module")
+def worker(stock) -> subprocess.Popen[bytes]:
+    # A restored site gets no `migrate`, so its processes must note its identity.
+    (stock.home / "run" / "last.json").unlink()
+    process = stock.start(WORKER)
+    stock.says(process, " ready.")
+    return process
 
 
-def test_redis_runs_until_the_last_process_exits_and_survives_its_keeper_process(tmp_path):
-    home = Home(tmp_path)
-    home.create()
-    first, second, third = records = [members.register_process(home, "worker", "") for _ in range(3)]
-    try:
-        for record in records:
-            keeper.ensure_broker(home, record)
-        before = redis_pid(home)
-        with pytest.raises(StartupError, match="already running, without a supervisor"):
-            keeper.acquire_broker_lock(home)
-        first.unlink()
-        with open(f"/proc/{before}/stat") as stat:  # noqa: PTH123
-            os.kill(int(stat.read().rpartition(")")[2].split()[1]), signal.SIGKILL)
-        after = wait_for(lambda: (pid := redis_pid(home)) != before and pid, what="another keeper's Redis")
-        os.kill(after, signal.SIGKILL)
-        wait_for(lambda: redis_pid(home) not in (0, after), what="Redis again")
-    finally:
-        for record in (first, second, third):
-            record.unlink(missing_ok=True)
-    with keeper.acquire_broker_lock(home):
-        assert not is_broker_responding(home)
-
-
-def test_plain_uvicorn_reports_missing_processes_and_detects_its_port(stock):
-    web = stock.start("uvicorn dmsweb.asgi:application --port 0")
-    stock.says(web, "Uvicorn running")
-    for path in ("/login/", "/api/v1/nodes/", "/readyz"):
-        answer = get(stock, path)
-        assert answer.status_code == 503 and "manage.py migrate" in answer.text
-    assert get(stock, "/livez").status_code == 200
-    stock.manage("migrate")
-    wait_for(lambda: get(stock, "/readyz").status_code == 200, what="the complete site")
-    assert f"dms_csrf_{stock.site.url.rpartition(':')[2]}" in get(stock, "/login/").cookies
-    assert list(stock.site.document["missing"]) == ["worker", "beat"]
-    assert stock.site.json("down") == {"stopped": True}
-    web.wait(60)
-    wait_for(lambda: not is_broker_responding(Home(stock.home)), what="the end of Redis")
-
-
-def test_processes_that_start_together_share_one_redis_and_dms_works_beside_them(stock, tmp_path):
-    assert "manage.py migrate" in refusal_of(stock, "celery -A dmsweb beat")
-    stock.manage("migrate")
-    stock.superuser("kim")
-    home, site, port = Home(stock.home), stock.site, find_free_port()
-    lines = (
-        f"python manage.py runserver {port} --noreload",
-        "celery -A dmsweb worker",
-        "celery -A dmsweb beat",
-    )
-    web, worker, beat = map(stock.start, lines)
-    wait_for(lambda: site.document["ready"] and not site.document["missing"], timeout_s=240, what="all three")
-    before = redis_pid(home)
-    wait_for(
-        lambda: "dms_tasks_total{" in site.ask("/dms/node/metrics/get")["Text"], what="the worker's counts"
-    )
-    assert site.json("people", "login-link")["login_url"].startswith(f"http://127.0.0.1:{port}/")
-    assert f":{port}" in site.cli("invite").stdout + site.cli("doctor").stdout
-    site.cli("backup", str(tmp_path / "saved"))
-    assert site.json("restore", str(tmp_path / "saved"), check=False)["title"] == "site runs"
-    assert "already running" in site.up().stdout
-
-    assert interrupt(web) == 0
-    assert "without a supervisor" in site.up(check=False).stderr
-    beat.kill()
-    beat.wait()
-    stock.says(stock.start("celery -A dmsweb inspect ping --timeout 10"), "pong")
-    assert redis_pid(home) == before
-    site.cli("down")
-    worker.wait(60)
-    wait_for(lambda: not is_broker_responding(home), what="the end of Redis")
-
-
-def test_standalone_web_process_keeps_redis_running_after_the_supervisor_stops(stock):
-    stock.site.up()
-    url, home, port = stock.site.url, Home(stock.home), find_free_port()
-    before = redis_pid(home)
-    stock.says(stock.start(f"python manage.py runserver {port} --noreload"), "startup complete")
-    assert (stock.site.url, redis_pid(home)) == (url, before)
-    (supervisor,) = [one["pid"] for one in stock.site.processes if one["name"] == "supervisor"]
-    os.kill(supervisor, signal.SIGTERM)
-    wait_for(lambda: redis_pid(home) not in (0, before), what="the keeper's Redis")
-    wait_for(lambda: stock.site.url == f"http://127.0.0.1:{port}", what="the other address")
-    assert get(stock, "/readyz").status_code == 200
-
-
-def test_runserver_reloads_and_uses_the_redis_that_is_named(stock, redis_url):
-    stock.settings["REDIS_URL"] = redis_url
-    stock.manage("migrate")
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        assert "is in use" in refusal_of(stock, f"python manage.py runserver {taken.getsockname()[1]}")
-    # Django watches the module of the settings, so no file of the checkout has to change.
-    changing = stock.home.parent / "changing.py"
-    changing.write_text("from dmsweb.settings import *\n")
-    port = find_free_port()
-    web = stock.start(f"python manage.py runserver {port} --settings changing --pythonpath {changing.parent}")
-    stock.says(web, "startup complete")
-    wait_for(lambda: changing.touch() or "reloading" in stock.output(web), what="the reload", every_s=0.5)
-    stock.says(web, "startup complete", times=2)
-    assert get(stock, "/readyz").status_code == 200
-    assert not is_broker_responding(Home(stock.home))
-    assert interrupt(web) == 0
-    wait_for(lambda: not stock.site.document["running"], what="the end of the reloader's child")
-
-
-def test_no_process_starts_with_the_database_of_another_home(tmp_path, postgres_spare_url):
-    settings = {"DATABASE_URL": postgres_spare_url}
-    DjangoCommands(tmp_path / "real", settings).manage("migrate")
-    port = find_free_port()
-    with stop_afterwards(DjangoCommands(tmp_path / "other", settings)) as other:
-        for line in (
-            f"python manage.py runserver {port}",
-            f"uvicorn dmsweb.asgi:application --port {port}",
-            "celery -A dmsweb worker",
-            "celery -A dmsweb beat",
-            "python manage.py check",
-        ):
-            assert "share one home" in refusal_of(other, line), line
-
-
-def test_down_stops_uvicorn_with_all_its_workers(stock):
-    stock.manage("migrate")
-    web = stock.start(f"uvicorn dmsweb.asgi:application --port {find_free_port()} --workers 2")
-    stock.says(web, "startup complete", times=2)
-    assert get(stock, "/readyz").status_code == 200
-    stock.site.cli("down")
-    assert web.wait(60) == 0
-
-
-@pytest.mark.parametrize(
-    ("line", "ready"),
-    rotate(
-        [
-            ("celery -A dmsweb worker", " ready."),
-            ("uvicorn dmsweb.asgi:application --port 0", "Uvicorn running"),
-        ],
-        1,
-        others=pytest.mark.soak,
-    ),
-)
-def test_status_knows_the_identity_of_a_restored_site(stock, tmp_path, line, ready):
-    stock.manage("migrate")
-    stock.site.cli("backup", str(tmp_path / "backup"))
-    with stop_afterwards(DjangoCommands(tmp_path / "restored")) as restored:
-        restored.site.cli("restore", str(tmp_path / "backup"))
-        restored.says(restored.start(line), ready)
-        assert restored.site.document["did"] == stock.site.document["did"] is not None
-
-
-def test_purge_empties_all_queues_of_the_site(stock, redis_url):
-    stock.settings["REDIS_URL"] = redis_url
-    with redis.Redis.from_url(redis_url) as client:
-        for queue in SITE_QUEUES:
-            client.lpush(queue, "{}")
-        assert stock.start("celery -A dmsweb purge -f").wait(240) == 0
-        assert client.exists(*SITE_QUEUES) == 0
-
-
-def refusal_of(stock: DjangoCommands, line: str) -> str:
-    process = stock.start(line)
-    assert process.wait(240) != 0
-    assert "Traceback" not in stock.output(process)
+def run_celery(stock: DjangoCommands, arguments: str, *, exit_code: int = 0) -> str:
+    process = stock.start(f"celery -A dmsweb {arguments}")
+    assert process.wait(240) == exit_code, stock.output(process)
     return stock.output(process)
 
 
-def test_manage_py_test_runs_tests_without_touching_the_home(tmp_path):
-    stock = DjangoCommands(tmp_path / "home")
-    said = stock.manage(
-        "test", "tests.unit.test_layout", "-k", "only_listed_modules", "--failfast", "-v", "2"
+def fetch_page(stock: DjangoCommands, path: str) -> httpx.Response:
+    return httpx.get(f"http://127.0.0.1:{stock.settings['DMS_PORT']}{path}", trust_env=False, timeout=60)
+
+
+def connect_to_broker(home: Path) -> redis.Redis:
+    return redis.Redis.from_url(build_embedded_broker_url(Home(home)))
+
+
+def find_redis_pid(home: Path) -> int:
+    with suppress(redis.ConnectionError), connect_to_broker(home) as client:
+        return int(client.info()["process_id"])
+    return 0
+
+
+def find_beat_pid(home: Path) -> int:
+    with connect_to_broker(home) as client:
+        return int((client.get(KEY) or b"process 0").split()[1])
+
+
+def test_readme_contains_the_tested_commands():
+    lines = ("python manage.py migrate && python manage.py createsuperuser", WEB, WORKER)
+    assert [line for line in lines if line not in (ROOT / "README.md").read_text()] == []
+
+
+def test_processes_name_the_command_to_run_before_migrate(stock, web):
+    (line,) = run_celery(stock, "worker", exit_code=1).splitlines()
+    assert "manage.py migrate" in line
+    for path in ("/login/", "/api/v1/nodes/", "/readyz"):
+        response = fetch_page(stock, path)
+        assert response.status_code == 503 and "manage.py migrate" in response.text
+    assert fetch_page(stock, "/livez").status_code == 200
+
+
+def test_migrate_and_createsuperuser_complete_the_site(stock, web):
+    assert "manage.py createsuperuser" in stock.manage("migrate")
+    assert stock.superuser("kim") == "Superuser created successfully.\n"
+    wait_for(lambda: fetch_page(stock, "/readyz").status_code == 200, what="the complete site")
+    assert list(stock.site.document["missing"]) == ["worker", "beat"]
+    assert [(user["name"], user["admin"]) for user in stock.site.read("/people/")["items"]] == [("kim", True)]
+    files = set(re.findall(r'(?:href|src)="(/static/[^"#]+)', fetch_page(stock, "/login/").text))
+    assert {fetch_page(stock, file).status_code for file in files} == {200}
+
+
+def test_purge_empties_all_queues_of_the_site(stock, web):
+    with connect_to_broker(stock.home) as client:
+        for queue in SITE_QUEUES:
+            client.lpush(queue, "{}")
+        run_celery(stock, "purge -f")
+        assert client.exists(*SITE_QUEUES) == 0
+
+
+def test_worker_runs_every_periodic_task_at_its_start_and_then_a_job(stock, worker):
+    site = stock.site
+    assert site.document["did"]
+    query = "SELECT name FROM node_periodictask WHERE last_run_at IS NOT NULL AND error = ''"
+    wait_for(lambda: set(operations.query_column(site, query)) == set(BEAT_SCHEDULE), what="a run of each")
+    operations.onboard_when_free(site)
+    job = operations.deploy(site, TASK)
+    operations.wait_for_status(site, job, "Completed")
+    assert site.cli("logs", job).stdout == "hello\n"
+    assert "dms_tasks_total{" in site.ask("/dms/node/metrics/get")["Text"]
+    assert "already running" in site.up().stdout
+
+
+def test_flower_shows_the_tasks_of_a_deployment(stock, worker):
+    port = find_free_port()
+    stock.settings["FLOWER_UNAUTHENTICATED_API"] = "true"
+    flower = stock.start(f"celery -A dmsweb flower --address=127.0.0.1 --port={port}")
+
+    def list_succeeded_tasks() -> set[str]:
+        with suppress(httpx.TransportError):
+            tasks = httpx.get(f"http://127.0.0.1:{port}/api/tasks?state=SUCCESS", trust_env=False).json()
+            return {task["name"] for task in tasks.values()}
+        return set()
+
+    wait_for(list_succeeded_tasks, timeout_s=operations.PATIENCE_S, what="Flower's first task")
+    operations.wait_for_status(stock.site, operations.deploy(stock.site, TASK), "Completed")
+    wait_for(
+        lambda: "workers.tasks.orchestrate.advance" in list_succeeded_tasks(), what="the deployment's task"
     )
-    assert (
-        "test_only_listed_modules_check_budget_quota_consent_and_allowances PASSED" in said
-        and "1 passed" in said
+    flower.terminate()
+
+
+def test_celery_inspect_reveals_no_password(stock, worker):
+    password = (stock.home / "secrets" / "broker").read_text().strip()
+    for command, expected in (("conf", "worker_pool"), ("report", "kombu")):
+        output = run_celery(
+            stock, f"inspect {command} --timeout 30 --destination celery@{os.uname().nodename}"
+        )
+        assert expected in output and password not in output and "DATABASES" not in output
+
+
+def test_worker_stops_in_the_middle_of_a_pull_and_the_standby_takes_over(stock, worker, docker_client):
+    site = stock.site
+    service = operations.deploy(site, operations.make_ensemble("trap exit TERM; sleep 600 & wait"))
+    (before,) = operations.wait_for_status(site, service, "Running")["Allocations"]
+    standby, beat = (
+        stock.start("celery -A dmsweb worker -n second@%h"),
+        stock.start("celery -A dmsweb beat -l info"),
     )
-    assert "no tests are called nosuch" in stock.manage("test", "nosuch", code=1)
-    assert not stock.home.exists()
+    stock.says(standby, " ready.")
+    stock.says(beat, "stands by")
+    with run_hanging_registry(docker_client) as registry:
+        pulling = operations.deploy(site, operations.make_ensemble("true", kind="task", image=registry.image))
+        assert registry.hangs.wait(operations.PATIENCE_S)
+        worker.terminate()
+        assert worker.wait(STOP_LIMIT_S) == 0
+        assert "the worker ends now" not in stock.output(worker) and "Traceback" not in stock.output(worker)
+        registry.answers.set()
+        (allocation,) = operations.wait_for_status(site, pulling, "Completed")["Allocations"]
+    assert (allocation["attempt"], site.holder("node")) == (1, standby.pid)
+    wait_for(lambda: find_beat_pid(stock.home) == beat.pid, what="the second beat's lease")
+    after = operations.get_only_allocation(site, service)
+    assert (after["status"], after["execution_id"]) == ("running", before["execution_id"])
+    operations.shut_down(site, service)
+
+
+def test_site_works_after_its_redis_was_killed(stock, worker):
+    before = find_redis_pid(stock.home)
+    os.kill(before, signal.SIGKILL)
+    wait_for(lambda: find_redis_pid(stock.home) not in (0, before), what="another Redis")
+    operations.wait_for_status(stock.site, operations.deploy(stock.site, TASK), "Completed")
+    operations.remove_all_work(stock.site)
+
+
+def test_down_ends_all_processes_and_their_redis(stock, web, worker):
+    assert interrupt(web) == 0
+    assert "without a supervisor" in stock.site.up(check=False).stderr
+    assert json.loads(stock.site.cli("down", "--json").stdout) == {"stopped": True}
+    for process in stock.started:
+        process.wait(60)
+    wait_for(lambda: not is_broker_responding(Home(stock.home)), what="the end of Redis")
+
+
+def test_redis_runs_until_the_last_process_exits_and_survives_its_keeper_process(tmp_path):
+    (home := Home(tmp_path)).create()
+    records = [members.register_process(home, "worker", "") for _ in range(3)]
+    try:
+        for record in records:
+            keeper.ensure_broker(home, record)
+        before = find_redis_pid(tmp_path)
+        with pytest.raises(StartupError, match="already running, without a supervisor"):
+            keeper.acquire_broker_lock(home)
+        records[0].unlink()
+        psutil.Process(before).parent().kill()
+        wait_for(lambda: find_redis_pid(tmp_path) not in (0, before), what="another keeper's Redis")
+    finally:
+        for record in records:
+            record.unlink(missing_ok=True)
+    with keeper.acquire_broker_lock(home):
+        assert not is_broker_responding(home)

@@ -21,6 +21,8 @@ from tests.support.require import ROOT, require
 PYTHON = ("ca-certificates", "libpython3-stdlib")
 LINK = f"ln -sf python{sysconfig.get_python_version()} /usr/local/bin/python3"
 CLEAN = "rm -rf /var/cache/apt/archives/*.deb /var/lib/apt/lists/*"
+DATABASES = ("postgresql", "redis-server")
+CLEAN_DATABASES = f"{CLEAN} /var/lib/postgresql/*"
 TRUSTING = """FROM {debian}
 COPY machine.crt /etc/ssl/machine.crt
 ENV PIP_CERT=/etc/ssl/machine.crt NODE_EXTRA_CA_CERTS=/etc/ssl/machine.crt
@@ -37,7 +39,8 @@ def build() -> dict[str, str]:
     with closing(docker.from_env(timeout=600)) as client:
         for variable, public in re.findall(r"\$\{(POSTGRES_IMAGE|REDIS_IMAGE):-([^}]+)\}", text):
             found[variable] = f"dms-test/{public}"
-            images.build(client, build_debian_image(), public, set(), tag=found[variable])
+            debian = build_debian_image("dms-test/databases:1", DATABASES, CLEAN_DATABASES)
+            images.build(client, debian, public, set(), tag=found[variable])
         client.images.build(fileobj=_trusting(), custom_context=True, tag=BASE, rm=True)
     command = [
         "docker",

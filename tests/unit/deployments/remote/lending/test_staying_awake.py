@@ -1,4 +1,4 @@
-"""When work keeps a machine awake. tests/e2e/test_sleep_lock.py takes the real lock."""
+"""When work keeps a machine awake. tests/e2e/test_service.py takes the real lock."""
 
 import pytest
 from django.utils import timezone
