@@ -1,10 +1,7 @@
 """A site of several machines on this one: a host, and further nodes in homes of their own, over TCP with passwords."""
 
-import json
-import os
 import shlex
 import shutil
-import signal
 import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -49,12 +46,6 @@ class Machines:
             every_s=0.3,
             what=f"{name}: {state}",
         )
-
-    def kill(self, name: str) -> None:
-        """Kill everything of a node's worker at once, as a machine that loses its power does."""
-        table = json.loads((self.workers[name].home / "run" / "processes.json").read_text())
-        for process in table["processes"]:
-            os.kill(process["pid"], signal.SIGKILL)
 
 
 @contextmanager

@@ -1,14 +1,8 @@
-"""A training job, and the copies of its results that reach a site."""
+"""The copies of a running job's results that reach its site."""
 
 from tests.support.services import wait_for
 
 IMAGE = "dms.local/base:1"
-# It replaces its checkpoint atomically, and keeps writing a file that is never complete.
-TRAINING = """
-mkdir out; head -c 3000000 /dev/urandom >out/weights; md5sum <out/weights >out/weights.md5
-exec 3>out/unfinished; i=0
-while :; do i=$((i+1)); echo $i >next; mv next out/epoch; head -c 10 /dev/zero >&3; sleep 0.1; done
-"""
 
 
 def list_copies(site) -> set[str]:

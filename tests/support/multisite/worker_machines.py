@@ -1,4 +1,4 @@
-"""Onboard the machines of one site, deploy on them, and find where containers run."""
+"""Deploy on the machines of one site, and find where containers run."""
 
 import json
 from collections.abc import Iterator
@@ -8,20 +8,9 @@ from typing import Any
 
 import docker
 
-from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
-from tests.support.workers import Machines
 
-AMOUNTS = ("--cpu", "1", "--ram", "4GiB", "--disk", "2GiB", "--no-gpu")
 TICKS = "i=0; while :; do echo tick $i; i=$((i+1)); sleep 0.5; done"
-
-
-def onboard_machine(site: Machines, *which: str) -> None:
-    wait_for(
-        lambda: site.host.cli("onboard", *AMOUNTS, *which, check=False).returncode == 0,
-        timeout_s=90,
-        what="a free core",
-    )
 
 
 def make_ensemble(name: str, **node: Any) -> str:
