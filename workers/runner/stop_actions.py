@@ -87,13 +87,16 @@ def stop_instance(job: InstanceWork) -> ActionSteps:
         ending = replace(
             ending, cause=Cause.KILLED, detail=f"killed, because it did not end within {grace_s:g} s"
         )
-    # Whoever stops a job that has ended by itself, and only waits for its disk, wants that wait to end.
-    is_given_up = (
+    yield from finish_attempt(job, ending, gives_up_disk_wait=_is_disk_wait_given_up(allocation, execution))
+
+
+def _is_disk_wait_given_up(allocation: Allocation, execution: Execution) -> bool:
+    """Whoever stops a job that has ended by itself, and only waits for its disk, wants that wait to end."""
+    return (
         allocation.is_waiting_for_disk
         and execution.cause is not Cause.STOPPED
         and not allocation.interruption
     )
-    yield from finish_attempt(job, ending, gives_up_disk_wait=is_given_up)
 
 
 def _resolve_grace_period(allocation: Allocation, allowed_s: float) -> tuple[float, bool]:
@@ -125,7 +128,9 @@ def collect_exited_instance(job: InstanceWork) -> ActionSteps:
         ending = ExecutionEnd(
             cause, execution.detail, execution.exit_code, execution.ended_at, execution.had_oom_kill
         )
-        yield from finish_attempt(job, ending)
+        # The runner repeats a postponed collection in place of any stop that is requested meanwhile.
+        is_given_up = job.allocation.stopping and _is_disk_wait_given_up(job.allocation, execution)
+        yield from finish_attempt(job, ending, gives_up_disk_wait=is_given_up)
     elif execution.state is ExecutionState.GONE:
         yield from finish_attempt(job, GONE)
 
