@@ -1,7 +1,7 @@
 """The databases of one site, in memory."""
 
 from collections.abc import Callable, Mapping
-from functools import cache
+from functools import cache, partial
 from types import SimpleNamespace
 from typing import Any
 
@@ -29,9 +29,10 @@ def load_migrated_image() -> DatabaseImage:
 
 
 class Database:
-    """`guard` is called before each statement, and raises if the caller cannot reach the database."""
+    """`guard` gets each statement, and raises if the caller cannot run it. `on_commit` hears of lasting writes."""
 
-    def __init__(self, image: DatabaseImage, guard: Callable[[], None]) -> None:
+    def __init__(self, image: DatabaseImage, guard: Callable[[str], None]) -> None:
+        self.on_commit: Callable[[], object] = lambda: None
         self._guard = guard
         self._wrappers = {alias: self._open(alias, content) for alias, content in image.items()}
         self.connections = SimpleNamespace(**self._wrappers)
@@ -58,11 +59,23 @@ class Database:
         wrapper.connection.deserialize(content)
         wrapper.connection.create_function("strftime", 2, _format_now)
         wrapper.execute_wrappers.append(self._execute)
+        wrapper.commit = partial(self._commit, wrapper)
         return wrapper
 
-    def _execute(self, execute: Callable[..., Any], *arguments: Any) -> Any:
-        self._guard()
-        return execute(*arguments)
+    def _execute(self, execute: Callable[..., Any], sql: str, *arguments: Any) -> Any:
+        self._guard(sql)
+        result = execute(sql, *arguments)
+        if is_write(sql) and not self.is_in_transaction:
+            self.on_commit()
+        return result
+
+    def _commit(self, wrapper: DatabaseWrapper) -> None:
+        DatabaseWrapper.commit(wrapper)
+        self.on_commit()
+
+
+def is_write(sql: str) -> bool:
+    return sql.startswith(("INSERT", "UPDATE", "DELETE"))
 
 
 def _format_now(pattern: str, moment: str) -> str:

@@ -29,6 +29,8 @@ class Engine:
         # While it is away, every call fails, and the containers run on.
         self.is_away = False
         self.watchers: list[Callable[[Container], None]] = []
+        # Called after each call of the executor that the engine has answered.
+        self.on_call: Callable[[], object] = lambda: None
         self._scheduler, self._folder, self._programs = scheduler, folder, programs
         self._before: defaultdict[str, list[Callable[[], object]]] = defaultdict(list)
         self._after: defaultdict[str, list[Callable[[], object]]] = defaultdict(list)
@@ -78,6 +80,7 @@ class Engine:
         if self.is_away:
             _raise_unreachable()
         yield
+        self.on_call()
         if self._after[call]:
             self._after[call].pop(0)()
         self._scheduler.process.raise_if_dead()

@@ -122,8 +122,7 @@ class Machine:
     def crash(self) -> None:
         """Kill all processes, as `kill -9` does. The containers run on."""
         if self._worker:
-            self.world.scheduler.kill(self._worker)
-            self._worker.release_claims()
+            self._worker.kill(self.world.scheduler)
             self._worker = None
 
     def stop(self) -> None:
@@ -171,8 +170,7 @@ class Machine:
     def close(self) -> None:
         self.switch_off()
         if self._test_process:
-            self.world.scheduler.kill(self._test_process)
-            self._test_process.release_claims()
+            self._test_process.kill(self.world.scheduler)
         for executor in self.executors.values():
             executor.close()
 

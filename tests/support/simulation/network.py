@@ -42,8 +42,9 @@ class Network(Faults):
         """Keep one machine from opening connections to another, as a router with NAT does."""
         self._cut_links.add((sender, receiver))
 
-    def heal(self) -> None:
-        self._cut_links.clear()
+    def heal(self, machine: Machine | None = None) -> None:
+        """Restore the links of a machine, by default of all."""
+        self._cut_links = {link for link in self._cut_links if machine and machine not in link}
 
     def connects(self, sender: Machine, receiver: Machine) -> bool:
         return sender is receiver or (receiver.has_power and (sender, receiver) not in self._cut_links)

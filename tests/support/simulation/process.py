@@ -30,7 +30,7 @@ from node.storage import selectors as storage_selectors
 from node.workers import claims
 from node.workers.stopping import STOPPING
 from tests.support.simulation.database import Database
-from tests.support.simulation.scheduler import Process
+from tests.support.simulation.scheduler import Process, Scheduler
 from workers.executors import registry
 from workers.executors.base import Executor
 from workers.runner import free_disk, full_disk, start_actions, sync
@@ -68,7 +68,8 @@ class ProductProcess(Process):
         self._surroundings = surroundings
         self._variables = [*_list_connections(surroundings), *_list_memory()]
         self._environment: dict[str, str | None] = {}
-        self.claim_files = next(value for owner, _, value in self._variables if owner is claims)
+        memory = {owner: value for owner, _, value in self._variables if owner in (claims, sync)}
+        self._claim_files, self._runners = memory[claims], memory[sync]
 
     def enter(self) -> None:
         self._swap_variables()
@@ -87,10 +88,18 @@ class ProductProcess(Process):
         # All threads of a site share one connection.
         assert not self._surroundings.database.is_in_transaction, "a thread waits inside a transaction"
 
-    def release_claims(self) -> None:
-        """Unlock the files that show that the process lives, as the kernel does at its end."""
-        for _, file in self.claim_files.values():
+    def kill(self, scheduler: Scheduler) -> None:
+        """End the process, and unlock the files that show that it lives, as the kernel would."""
+        scheduler.kill(self)
+        for _, file in self._claim_files.values():
             file.close()
+        scheduler.call_later(0, self._close_actions)
+
+    def _close_actions(self) -> None:
+        """Close the runner's suspended generators, which the garbage collector would do in the wrong context."""
+        for runner in self._runners.values():
+            for action in runner._tasks:
+                action._context.run(action._steps.close)
 
     def _swap_variables(self) -> None:
         previous = [(owner, name, getattr(owner, name)) for owner, name, _ in self._variables]

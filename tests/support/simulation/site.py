@@ -17,7 +17,7 @@ from node.machine.services import hardware
 from node.models import Node
 from node.peers.rules.invitations import POOL
 from tests.support.simulation.broker import Broker
-from tests.support.simulation.database import UNREACHABLE_DATABASE, Database, DatabaseImage
+from tests.support.simulation.database import UNREACHABLE_DATABASE, Database, DatabaseImage, is_write
 from tests.support.simulation.deployment import DeploymentHandle
 from tests.support.simulation.machine import Machine, Offer
 from workers.executors.services import record_executors
@@ -46,6 +46,7 @@ class Site(Machine):
         self.workers: list[Machine] = []
         # While it is false, the statements of the site's processes fail. The test can still read.
         self.has_database = True
+        self._writes_until_refusal = 0
         self.database = Database(image.database, self._require_database)
         self.cache = LocMemCache(str(self.home.root), {})
         self.broker = Broker(self, world.create_random(f"broker {name}"))
@@ -109,6 +110,10 @@ class Site(Machine):
         self.broker.stop()
         self.cache.clear()
 
+    def refuse_write(self, number: int) -> None:
+        """Let one write of the site's processes fail, as on a full disk. 1 is the next one, and 0 none."""
+        self._writes_until_refusal = number
+
     def install(self) -> None:
         """Write the rows of a first start into the empty database."""
         self._register_node(self)
@@ -139,11 +144,15 @@ class Site(Machine):
         rows = self.database.query("SELECT id FROM node_node WHERE name = ? AND site = ''", name)
         return str(UUID(rows[0][0])) if rows else ""
 
-    def _require_database(self) -> None:
+    def _require_database(self, sql: str) -> None:
         process = self.world.scheduler.process
         process.raise_if_dead()
-        for machine in self.machines:
-            if machine.runs_worker(process) and not (
-                self.has_database and self.world.network.connects(machine, self)
-            ):
+        machine = next((machine for machine in self.machines if machine.runs_worker(process)), None)
+        if machine is None:
+            return
+        if not (self.has_database and self.world.network.connects(machine, self)):
+            raise OperationalError(UNREACHABLE_DATABASE)
+        if self._writes_until_refusal and is_write(sql):
+            self._writes_until_refusal -= 1
+            if not self._writes_until_refusal:
                 raise OperationalError(UNREACHABLE_DATABASE)

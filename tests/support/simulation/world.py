@@ -86,6 +86,10 @@ class World:
         assert BEAT_SCHEDULE.keys() >= set(names), f"the entries are {list(BEAT_SCHEDULE)}"
         self.sweeps.update(names or BEAT_SCHEDULE)
 
+    def spawn(self, work: Callable[[], object]) -> None:
+        """Run `work` in a further thread of the test, which may sleep."""
+        self.scheduler.spawn(self.scheduler.outside, "test", work)
+
     def run_for(self, seconds: float, *, step_s: float = 0) -> None:
         """Let time pass. With `step_s`, the clock moves in such steps, so that frequent timers fire less often."""
         with self._use_steps(step_s):
