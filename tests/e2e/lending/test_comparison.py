@@ -12,7 +12,7 @@ from tests.support.live.page_checks import check_page_in_chosen_windows
 from tests.support.live.result_copies import IMAGE
 from tests.support.live.sweep import RATES, TRAINING
 
-pytestmark = pytest.mark.xdist_group("lending")
+pytestmark = [pytest.mark.xdist_group("lending"), pytest.mark.timeout(600)]
 
 
 def test_best_model_of_a_sweep_is_three_clicks_away(browser, sites, tmp_path):

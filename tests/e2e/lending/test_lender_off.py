@@ -13,7 +13,7 @@ from tests.support.live.page_checks import check_page_in_chosen_windows
 from tests.support.live.result_copies import IMAGE, list_copies, wait_for_copies
 from tests.support.services import wait_for
 
-pytestmark = pytest.mark.xdist_group("lending")
+pytestmark = [pytest.mark.xdist_group("lending"), pytest.mark.timeout(600)]
 # It keeps its file open, as loggers do, behind newer folders. It logs a last row when the test creates a file.
 TRAINING = """
 mkdir -p out/logs; exec 3>out/logs/metrics.csv; sleep 1
@@ -27,7 +27,13 @@ CURVE = "train_loss: 0.628 at step 2,000"
 
 
 @pytest.fixture(scope="module")
-def job(sites):
+def earlier_copies(sites):
+    """The copies that the jobs of other modules have left."""
+    return list_copies(sites[0])
+
+
+@pytest.fixture(scope="module")
+def job(sites, earlier_copies):
     """The job, of whose results the site has a copy."""
     site, _ = sites
     with Client(home=site.home) as client:
@@ -71,9 +77,9 @@ def test_curves_of_the_running_job_come_from_the_lender(sites, window):
 
 
 @pytest.mark.usefixtures("job")
-def test_older_copies_are_deleted_on_both_sites(sites):
+def test_older_copies_are_deleted_on_both_sites(sites, earlier_copies):
     site, lender = sites
-    wait_for(lambda: len(list_copies(site)) == 2, what="the deletion of the older copies")
+    wait_for(lambda: len(list_copies(site) - earlier_copies) == 2, what="the deletion of the older copies")
     assert [len(list(folder.glob("bundles/*"))) <= 2 for folder in list_snapshots(lender)] == [True]
 
 

@@ -59,6 +59,11 @@ def read_log(site: Site, row: str, **params: Any) -> str:
     return response.text
 
 
+def list_audit_entries(site: Site, behavior: str) -> list[dict[str, Any]]:
+    entries = site.read("/audit/", outcome="allowed", limit=200)["items"]
+    return [entry for entry in entries if entry["path"] == behavior]
+
+
 def find_numbers(text: str, word: str = "tick") -> list[int]:
     return [int(found) for found in re.findall(rf"{word} (\d+)", text)]
 
@@ -130,7 +135,7 @@ def test_remote_exec_supports_pipes_exit_codes_and_terminals(sites: tuple[Site, 
     shell.type("exit 5\r")
     assert shell.ended() == 5
     for member in sites:
-        entries = member.read("/audit/", path=EXEC, outcome="allowed", limit=100)["items"]
+        entries = list_audit_entries(member, EXEC)
         codes = [entry["request"].get("ExitCode") for entry in entries]
         assert {7, 127, 5} <= set(codes), codes
 
@@ -160,16 +165,16 @@ def test_port_is_forwarded_and_each_site_audits_it(sites: tuple[Site, Site], tic
     # One signed message serves all connections.
     behaviors = "/dms/node/deployment/open", f"/dms/ensemble/{ticking}/allocation/open"
     for member, behavior in zip(sites, behaviors, strict=True):
-        assert len(member.read("/audit/", path=behavior)["items"]) == 1
+        assert len(list_audit_entries(member, behavior)) == 1
 
 
 def test_both_sites_show_the_deployment_in_full(browser, sites: tuple[Site, Site], ticking: str) -> None:
     for site, card in zip(sites, ("#parts", "#job"), strict=True):
         with open_window(browser, site) as window:
             log_in(window)
+            page = window.open(f"/deployments/{ticking}/details/")
             for width in (1440, 390):
                 window.page.set_viewport_size({"width": width, "height": 900})
-                page = window.open(f"/deployments/{ticking}/details/")
                 expect(page.locator(card)).to_be_visible()
                 assert window.overflow() <= 0, (card, width)
                 # A long label must leave room for the values beside it.
