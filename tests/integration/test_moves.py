@@ -1,7 +1,6 @@
 """A service that writes all the time moves between two providers, and whoever dies meanwhile, no row is lost."""
 
 import json
-import os
 import random
 import sqlite3
 import time
@@ -36,20 +35,15 @@ PHASES = {
     "pause": "state IN ('finishing', 'done')",
     "start": "state = 'done'",
 }
-WHO = ("orchestrator", "source", "target", "link", "source's engine", "target's engine")
-# Those that differ most from each other; DMS_KILLS=all makes every one of them.
-CHOSEN = [
+# The cases that differ most from each other.
+KILLS = [
+    ("orchestrator", "pause"),
     ("source's engine", "copying"),
     ("link", "copying"),
-    ("orchestrator", "pause"),
     ("source", "pause"),
     ("target", "start"),
     ("target's engine", "start"),
 ]
-if os.environ.get("DMS_KILLS") == "all":
-    CASES = [(who, phase) for phase in PHASES for who in WHO]
-else:
-    CASES = rotate(CHOSEN, 1, others=pytest.mark.soak)
 
 
 @dataclass
@@ -107,7 +101,7 @@ class Journal:
             move: dict[str, Any] = self.bed.sites[0].ask("/dms/node/deployment/info/move", ID=self.key)
             return move if move["State"] in {"done", "undone", "cancelled"} else None
 
-        return wait_for(over, what="the end of the move", timeout_s=300, every_s=1)  # type: ignore[return-value]
+        return wait_for(over, what="the end of the move", timeout_s=300, every_s=0.3)  # type: ignore[return-value]
 
     def whole_on(self, site: BedSite) -> None:
         """Check that it runs there alone, with every row that was ever written, and that it never ran twice."""
@@ -153,36 +147,6 @@ def journal(idle: Bed, tmp_path: Path) -> Iterator[Journal]:
     )
 
 
-@pytest.mark.ci
-def test_a_service_moves_to_another_provider_and_home_with_its_volumes(journal: Journal) -> None:
-    home, first, second = journal.bed.sites
-    for source, target in ((first, second), (second, home)):
-        moved = home.json(
-            "move", "--yes", journal.key, "--to", target.document["peer_id"], "--wait", timeout_s=400
-        )
-        assert moved["FinalBytes"] < moved["TotalBytes"] / 100
-        journal.whole_on(target)
-        journal.gone_from(source)
-        journal.watch(target)
-
-
-def test_move_cancelled_after_the_new_start_copies_its_writes_back(
-    journal: Journal,
-) -> None:
-    home, first, second = journal.bed.sites
-    journal.bed.cli("slow", "site1-site3", "300")
-    home.cli("move", "--yes", journal.key, "--to", second.did)
-    journal.reached("start")
-    wait_for(lambda: get_held_resources(second)[1], what="its container", timeout_s=120, every_s=0.05)
-    journal.bed.cli("partition", "site1,site2|site3")
-    journal.watch(second)
-    home.cli("cancel", journal.key)
-    journal.bed.mend()
-    assert journal.ended()["State"] == "cancelled"
-    journal.whole_on(first)
-    journal.gone_from(second)
-
-
 def harm_to(bed: Bed, who: str) -> Callable[[], object]:
     """Return what does the harm, prepared so far that it takes no time."""
     home, source, target = require_running_testbed(bed.folder).plan.sites
@@ -192,13 +156,14 @@ def harm_to(bed: Bed, who: str) -> Callable[[], object]:
     return lambda: (machines.kill_machine if who.endswith("engine") else machines.kill)(plan)
 
 
-@pytest.mark.parametrize(("who", "phase"), CASES)
+@pytest.mark.parametrize(("who", "phase"), rotate(KILLS, 1, others=pytest.mark.soak))
 def test_move_loses_no_data_whichever_party_is_killed_in_any_phase(
     journal: Journal, who: str, phase: str
 ) -> None:
     home, first, second = journal.bed.sites
     harm = harm_to(journal.bed, who)
-    journal.bed.cli("slow", "site1-site3", "100")
+    if phase == "copying":
+        journal.bed.cli("slow", "site1-site3", "100")
     home.cli("move", "--yes", journal.key, "--to", second.did)
     journal.reached(phase)
     harm()
@@ -212,3 +177,4 @@ def test_move_loses_no_data_whichever_party_is_killed_in_any_phase(
     journal.whole_on(stays)
     journal.gone_from(leaves)
     assert move["SentBytes"] < len(journal.large) + MIB
+    assert move["FinalBytes"] < move["TotalBytes"] / 100

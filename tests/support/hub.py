@@ -1,4 +1,4 @@
-"""A web server with one file, and the part of Hugging Face's hub that its client needs for a download."""
+"""The part of Hugging Face's hub that its client needs for a download."""
 
 import hashlib
 import json
@@ -14,11 +14,10 @@ MODELS = {
     COMMITS["main"]: {"config.json": b'{"new": true}'},
     COMMITS["v1"]: {"config.json": b"{}", "weights/model.bin": bytes(range(256)) * 4096},
 }
-TABLE = b"a,b\n1,2\n" * 100_000
 
 
 class Hub(ThreadingHTTPServer):
-    """`asked` has the path and the credential of each request. The first download of the table breaks off."""
+    """`asked` has the path and the credential of each request."""
 
     def __init__(self, host: str) -> None:
         super().__init__((host, 0), Handler)
@@ -35,9 +34,7 @@ class Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         path, credential = self.path.partition("?")[0], self.headers.get("Authorization", "")
         self.server.asked.append((path, credential))
-        if path == "/table.csv":
-            self._table()
-        elif credential != f"Bearer {TOKEN}":
+        if credential != f"Bearer {TOKEN}":
             self._send(b'{"error": "Invalid credentials"}', 401)
         elif found := re.fullmatch(r"/api/models/lab/tiny(?:/(revision|tree)/(\w+))?", path):
             commit = COMMITS.get(found[2] or "main", found[2])
@@ -54,12 +51,6 @@ class Handler(BaseHTTPRequestHandler):
             self._send(b"", 404)
 
     do_HEAD = do_GET
-
-    def _table(self) -> None:
-        if found := re.fullmatch(r"bytes=(\d+)-", self.headers.get("Range", "")):
-            self._send(TABLE[int(found[1]) :], 206, {"ETag": '"1"'})
-        else:
-            self._send(TABLE[: len(TABLE) // 2], headers={"ETag": '"1"', "Content-Length": str(len(TABLE))})
 
     def _send(self, body: bytes, status: int = 200, headers: dict[str, str] | None = None) -> None:
         self.send_response(status)

@@ -8,7 +8,6 @@ from typing import Any
 
 import httpx
 
-from tests.support.services import wait_for
 from tests.support.testbed import BedSite
 
 
@@ -62,27 +61,6 @@ class Person:
         path = self.folder / f"{self.name}.yaml"
         path.write_text(json.dumps({"version": "V1", "allocations": {"write": task}, "nodes": {"n": node}}))
         return str(path)
-
-    def keeps(self, on: BedSite | None = None, *more: str) -> tuple[str, list[str]]:
-        """Deploy a service that adds the name to an unnamed volume; return the id, and the names that it has there."""
-        path = Path(self.ensemble("", on))
-        tree = json.loads(path.read_text())
-        write = tree["allocations"]["write"]
-        del write["volume"]
-        write["type"] = "service"
-        write["execution"]["cmd"][-1] += "; sleep 600"
-        write["execution"] |= {"unnamed_volumes": ["/data"], "keep_container": True}
-        path.write_text(json.dumps(tree))
-        key = json.loads(
-            self.cli("deploy", "-f", str(path), "--name", "diary", "--wait", "--json", *more).stdout
-        )["id"]
-        return key, self.notes(key)
-
-    def notes(self, key: str) -> list[str]:
-        """Return the names that the present attempt of a deployment has found in its notes."""
-        return wait_for(
-            lambda: self.cli("logs", key, check=False).stdout.partition("notes:")[2].split(), what="its log"
-        )
 
     def deploys(self, volume: str, on: BedSite | None = None, *more: str) -> dict[str, Any]:
         """Run that ensemble to its end, whatever that is."""
