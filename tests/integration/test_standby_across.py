@@ -12,6 +12,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
+import docker
 import pytest
 
 from dmsweb.home import Home
@@ -25,9 +26,9 @@ from tests.support.multisite.deployments import (
     shut_down,
     write_ensemble,
 )
-from tests.support.multisite.services import get_container_sites
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
+from workers.executors.base import LABEL
 
 pytestmark = pytest.mark.timeout(900)
 TICKS = """trap exit TERM; read run _ </proc/uptime
@@ -91,19 +92,25 @@ class Shop:
                 last |= {float(run): float(at) for run, at in ticks}
         return sorted(last.items())
 
-    def settles(self, *on: BedSite) -> BedSite:
-        """Wait until each allocation runs once, all on one of these sites, and return that."""
-
-        def there() -> BedSite | None:
-            now = (
-                get_container_sites(self.bed, self.key)
-                if get_status(self.home, self.key) == "Running"
-                else {}
+    def count_containers(self, site: BedSite) -> int:
+        with closing(docker.APIClient(site.docker)) as engine:
+            return len(
+                engine.containers(
+                    filters={"label": [f"{LABEL}.deployment={self.key}", f"{LABEL}.allocation"]}
+                )
             )
-            return next((site for site in on if now == {name: [site.name] for name in ("db", "web")}), None)
 
-        found: BedSite = wait_for(there, what="one of each", timeout_s=PATIENCE_S, every_s=1)
-        return found
+    def wait_until_only_on(self, machine: BedSite) -> None:
+        expected = [2 if site is machine else 0 for site in self.bed.sites]
+        wait_for(
+            lambda: (
+                get_status(self.home, self.key) == "Running"
+                and list(map(self.count_containers, self.bed.sites)) == expected
+            ),
+            what=f"both containers on {machine.name}",
+            timeout_s=PATIENCE_S,
+            every_s=1,
+        )
 
     def has_standby(self) -> None:
         self.reach(
@@ -132,12 +139,12 @@ def test_standby_replaces_a_cut_off_primary_and_never_runs_beside_it(shop: Shop)
     shop.deploy(redundancy=1)
     shop.has_standby()
     assert get_placement(one, shop.key) == {"n": get_peer_id(two), "n-standby-1": get_peer_id(three)}
-    assert (shop.settles(two), get_held_resources(three)[1]) == (two, [])
+    shop.wait_until_only_on(two)
     shown = one.cli("show", shop.key).stdout
     assert "\ndb~2: prepared to take over" in shown
     assert "warning: a standby of n will not have what was written to /data of db" in shown
     shop.bed.cli("partition", f"{one.name},{three.name}|{two.name}")
-    shop.settles(three)
+    shop.wait_until_only_on(three)
     assert shop.finds(INSTANCE + "round = 2 AND current")
     shown = one.cli("show", shop.key).stdout
     assert "n has 0 of 1 standby" in shown

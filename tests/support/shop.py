@@ -1,6 +1,6 @@
 """A web application that stores each order in PostgreSQL before it answers. It runs in a container, by uvicorn.
 
-`VERSION` is in every answer. With `FAULT` it crashes at its start (`crash`), or never gets healthy (`ill`).
+`VERSION` is in every answer. With `FAULT=ill` it never gets healthy.
 """
 
 import os
@@ -14,9 +14,6 @@ from flask import Flask
 app = Flask(__name__)
 FAULT = os.environ.get("FAULT", "")
 IDLE: queue.SimpleQueue[psycopg.Connection] = queue.SimpleQueue()
-
-if FAULT == "crash":
-    raise RuntimeError("this version cannot start")
 
 
 @contextmanager
