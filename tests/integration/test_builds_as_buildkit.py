@@ -16,6 +16,7 @@ from tests.integration.docker_builds import Build
 from tests.integration.docker_rig import Rig
 from tests.launcher.newer.running import NewerEngine, newer_engine
 from tests.support.require import require
+from tests.support.rotation import rotate
 from workers.images import base
 from workers.images.access import OWNER
 
@@ -95,7 +96,7 @@ def facts(client: APIClient, image: str) -> dict[str, Any]:
     return found
 
 
-@pytest.mark.parametrize("case", CASES, ids=lambda case: case.stem)
+@pytest.mark.parametrize("case", rotate(CASES, 3, others=pytest.mark.soak), ids=lambda case: case.stem)
 def test_built_image_matches_the_one_from_buildkit(
     case: Path, judge: NewerEngine, rig: Rig, build: Build, docker_client: DockerClient, tmp_path: Path
 ) -> None:

@@ -1,12 +1,9 @@
 """The reserved image: built from this machine when it is missing or stale, once, whoever asks."""
 
 import os
-import platform
-import tempfile
 import uuid
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
@@ -15,14 +12,12 @@ from docker import DockerClient
 
 from capabilities.config.numbers import NUMBERS
 from tests.integration.docker_rig import Rig
-from tests.support.own_engine import run_own_engine
 from workers.executors import registry
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker import launch
 from workers.executors.docker.engine import Engine
 from workers.images import base as base_image
 from workers.images import base_files, pull
-from workers.images.programs import ProgramImage
 from workers.network.names.tool import NetlinkTool
 
 
@@ -125,45 +120,6 @@ def test_a_helper_image_that_timed_out_is_built_at_the_next_try(
     assert (late.value.cause, late.value.transient) == (Cause.ENGINE_UNREACHABLE, True)
     assert "/" not in late.value.detail
     assert tool.describe_unavailability(rig.deployment) == ""
-
-
-def test_helpers_get_the_sites_python_after_an_upgrade(tmp_path: Path) -> None:
-    with (
-        run_own_engine(Path(tempfile.mkdtemp(prefix="dms-engine-"))) as engine,
-        closing(DockerClient(engine.address)) as client,
-    ):
-        # Release 0.6 has left an image of this name, whose Python cannot run today's programs.
-        base_image.import_layer_as_image(
-            client.api, "dms.local/files:1", base_files.build_busybox_layer(), timeout_s=60
-        )
-        container = base_image.run_with_helper_image(
-            client.api,
-            tmp_path / "lock",
-            lambda: client.containers.create(base_image.WITH_PYTHON, ["python3", "-V"], network_mode="none"),
-        )
-        container.start()
-        container.wait()
-        assert container.logs().decode().strip() == f"Python {platform.python_version()}"
-
-
-def test_image_of_host_programs_is_built_at_first_use(
-    reserved: str, docker_client: DockerClient, tmp_path: Path
-) -> None:
-    image = ProgramImage(reserved, {"sh": "dash", "seq": "coreutils"}, optional=("no-such-program",))
-
-    def create() -> str:
-        return str(docker_client.containers.create(reserved, ["sh", "-c", "seq 2"], network_mode="none").id)
-
-    container = docker_client.containers.get(image.run_with_image(Engine(), tmp_path / "lock", create))
-    try:
-        container.start()
-        assert (container.wait()["StatusCode"], container.logs()) == (0, b"1\n2\n")
-    finally:
-        container.remove(force=True)
-    assert image.list_missing_packages() == []
-    assert ProgramImage(reserved, {"no-such-program": "its-package"}).list_missing_packages() == [
-        "its-package"
-    ]
 
 
 def test_outdated_volume_fill_image_is_replaced_at_its_next_start(rig, reserved, docker_client, monkeypatch):

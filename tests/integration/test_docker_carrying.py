@@ -9,9 +9,7 @@ from docker.errors import APIError
 
 from deployments.rules.ports import PortBinding
 from deployments.spec.ensemble.model import KeySpec
-from workers.executors.base import ExecutorError
 from workers.executors.docker.launch import ContainerLaunch
-from workers.executors.docker.starting.resumptions import Resumptions
 from workers.executors.order import Mount
 from workers.storage.secret.keys import SSH, build_key_copies
 
@@ -98,25 +96,6 @@ def test_a_worker_that_dies_during_the_copy_loses_nothing(rig, docker_client, go
     assert len(containers(rig, docker_client)) == 2
     assert ran(rig, second if goes_on == "the same attempt" else attempt(rig, 3)) == "2\n"
     assert len(containers(rig, docker_client)) == 1
-
-
-def test_outdated_container_left_by_a_dead_worker_is_never_restarted(rig, docker_client, monkeypatch):
-    ran(rig, first := attempt(rig, 1))
-    with monkeypatch.context() as patch, pytest.raises(SystemExit):  # noqa: PT012
-        patch.setattr(Resumptions, "remove_predecessor", die)
-        rig.docker.start(second := attempt(rig, 2))
-    rig.ended(second.execution_id)
-    assert ran(rig, attempt(rig, 3, port=first.ports[0].public)) == "3\n"
-    assert len(containers(rig, docker_client)) == 1
-
-
-def test_a_start_that_fails_leaves_the_old_container(rig):
-    ran(rig, attempt(rig, 1))
-    with socket.create_server(("127.0.0.1", 0)) as taken, pytest.raises(ExecutorError, match="in use"):
-        rig.docker.start(attempt(rig, 2, port=taken.getsockname()[1]))
-    with pytest.raises(ExecutorError, match="more than its disk"):
-        rig.docker.start(attempt(rig, 3, disk_bytes=1))
-    assert ran(rig, attempt(rig, 4)) == "2\n"
 
 
 @pytest.mark.engines

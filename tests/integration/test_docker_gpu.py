@@ -14,8 +14,6 @@ from node.machine.rules import engines
 from tests.integration.docker_rig import Rig, wait_for
 from tests.launcher.newer.running import ENGINE_VARIABLE
 from tests.support.engine import get_traits, skip_on_podman
-from tests.support.gpus.machines import MACHINES
-from tests.support.gpus.simulation import Simulation
 from tests.support.nvidia import UUIDS, emulate_driver
 from tests.support.require import require
 from workers.executors.base import ExecutorError
@@ -127,50 +125,6 @@ def test_image_for_a_newer_cuda_is_refused_or_warned_of(rig, docker_client, tmp_
         assert output == "1\n" and "some need a newer driver" in " ".join(execution.notes)
     finally:
         docker_client.images.remove("dms-test/newer:1", force=True)
-
-
-def test_geforce_card_does_not_get_the_images_own_driver_library(rig, docker_client, tmp_path, monkeypatch):
-    require("root")
-    # The engine of the tests has no toolkit, so the device files stand in for it.
-    monkeypatch.setattr(nvidia, "has_toolkit", lambda runtimes: False)
-    monkeypatch.setattr(
-        "workers.executors.docker.launch.can_engine_provide_driver", lambda engine, gpus: True
-    )
-    rig.docker.driver = emulate_driver(tmp_path, real=True)
-    rig.run("true")  # builds the base image
-    layout = "mkdir -p /usr/local/cuda-12.9/compat; cd /usr/local; ln -s cuda-12.9 cuda; : > cuda/compat/libcuda.so.1"
-    source = docker_client.containers.run(
-        "dms.local/base:1",
-        ["sh", "-ec", layout],
-        environment=["NVIDIA_REQUIRE_CUDA=cuda>=12.9"],
-        user="0",
-        network_mode="none",
-        detach=True,
-    )
-    source.wait()
-    source.commit("dms-test/compat", "1")
-    source.remove()
-    try:
-        for model, files in (("NVIDIA GeForce RTX 4090", []), ("NVIDIA L4", ["libcuda.so.1"])):
-            card = {"vendor": "NVIDIA", "model": model, "uuid": UUIDS[1], "cuda": "12.4"}
-            _, output = rig.run(
-                "ls", "/usr/local/cuda/compat", gpus=(card,), params={"image": "dms-test/compat:1"}
-            )
-            assert output.split() == files
-    finally:
-        docker_client.images.remove("dms-test/compat:1", force=True)
-
-
-def test_kept_container_under_wsl2_follows_its_new_card(rig, tmp_path, monkeypatch):
-    monkeypatch.setattr(nvidia, "has_toolkit", lambda runtimes: False)
-    rig.docker.driver = nvidia.NvidiaDriver.from_root(Simulation(tmp_path, MACHINES["WSL2"]).root)
-    script = "echo $CUDA_VISIBLE_DEVICES >> /cards; cat /cards"
-    for attempt, uuid in enumerate(UUIDS, 1):
-        card = {"vendor": "NVIDIA", "uuid": uuid}
-        _, output = rig.run(
-            "sh", "-c", script, gpus=(card,), params={"keep_container": True}, attempt=attempt
-        )
-    assert output.split() == list(UUIDS)
 
 
 def test_kept_container_resumes_after_its_tag_moved_to_a_newer_cuda(

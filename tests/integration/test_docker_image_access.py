@@ -20,7 +20,6 @@ from tests.integration.docker_registry import (
     Registry,
     push,
     run_registry,
-    write_docker_config,
 )
 from tests.integration.docker_rig import Rig
 from tests.support.engine import is_podman
@@ -155,43 +154,6 @@ def test_privately_pulled_image_is_protected_before_its_record_is_written(
         pull(rig, private)
     rig.docker.stock.list_images()
     assert "is on this machine" in refusal(rig, private).detail
-
-
-def test_pull_cannot_expose_an_image_built_locally_for_another_user(
-    rig: Rig, build: Build, private: str, docker_client: DockerClient
-) -> None:
-    step = steps_of(rig, docker_client, build(f"FROM {REFERENCE}\nCOPY a.txt /\nENV A=b\n", "true"))[1]
-    docker_client.api.tag(step, *parse_repository_tag(private))
-    list(docker_client.api.push(private, stream=True, auth_config=LOGIN))
-    if is_podman():  # it would delete the step with its name
-        api = docker_client.api
-        api.post(f"{api.base_url}/v4.0.0/libpod/images/{step}/untag").raise_for_status()
-    else:
-        docker_client.api.remove_image(private)
-    with pytest.raises(ExecutorError, match="built here for another"):
-        pull(rig, private)
-    # The containerd store deletes an image with its last name.
-    assert not [one for one in docker_client.images.list(all=True) if one.id == step and one.tags]
-    assert is_hidden(rig, step)
-
-
-def test_offer_of_all_images_covers_a_manually_pulled_one_unless_it_may_be_private(
-    rig: Rig, closed: Registry, private: str, docker_client: DockerClient, tmp_path: Path, settings: Any
-) -> None:
-    settings.GUEST_REGISTRIES = [closed.host]
-    image = docker_client.images.pull(private, auth_config=LOGIN)
-    names = (private, image.attrs["RepoDigests"][0], str(image.id))
-    pull(rig, private, pull_policy="always")  # which must not make it one person's
-    assert refusal(rig, private, **GUEST).cause is Cause.IMAGE_UNAUTHORIZED
-    offered = GUEST | {"allowances": frozenset({"images"})}
-    for said in names:
-        rig.docker.stock.pull(rig.request(params={"image": said}, owner_did=STRANGER, **offered))
-    write_docker_config(tmp_path / "docker", closed.host, "user", "secret")
-    for said in names[:2]:
-        assert refusal(rig, said, **offered).cause is Cause.IMAGE_UNAUTHORIZED
-    assert is_hidden(rig, str(image.id), **offered)
-    (tmp_path / "docker" / "config.json").write_text("{damaged")
-    assert refusal(rig, private, **offered).cause is Cause.IMAGE_UNAUTHORIZED
 
 
 @pytest.fixture

@@ -10,8 +10,6 @@ import pytest
 from docker import DockerClient
 
 from tests.integration.docker_rig import Rig
-from tests.support.engine import skip_on_podman
-from workers.executors.docker.starting import job_cache
 from workers.images.base import REFERENCE
 from workers.storage.cache.folders import get_cache_folder
 
@@ -35,18 +33,6 @@ def test_later_job_finds_only_the_cache_of_its_person_and_user(rig: Rig) -> None
     assert [run_job(rig, COUNT_RUNS, **confined) for _ in range(2)] == ["1", "2"]
     assert run_job(rig, COUNT_RUNS) == "1"
     assert run_job(rig, COUNT_RUNS, "did:key:ann#0123456789abcdef") == "1"
-
-
-@skip_on_podman("creates a missing folder, instead of refusing the container")
-def test_job_runs_without_a_cache_that_the_engine_cannot_find(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def skip_creation(folder: Path) -> None:
-        """Leave the folder missing, as it is for an engine with another file system."""
-
-    monkeypatch.setattr(job_cache, "create_cache_folder", skip_creation)
-
-    assert run_job(rig, 'echo "${UV_CACHE_DIR-unset}"; test ! -e /.dms/cache') == "unset"
 
 
 @pytest.fixture

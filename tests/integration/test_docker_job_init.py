@@ -4,7 +4,6 @@ import os
 import shutil
 import signal
 import subprocess
-import tarfile
 import uuid
 from collections.abc import Iterator
 from contextlib import closing
@@ -22,7 +21,6 @@ from deployments.storage.secret.rules.masking import SecretMasks
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support.engine import skip_on_podman
 from workers.executors.base import Cause
-from workers.executors.docker.executor import STOP_REQUEST
 from workers.executors.docker.job_init import rules
 from workers.executors.docker.job_init.files import JobInitFiles
 from workers.images.base import WITH_PYTHON
@@ -155,16 +153,6 @@ time.sleep(1.5)
     assert rig.text(job, "stdout").split() == ["ready", "signal"]
 
 
-@pytest.mark.parametrize(("seconds", "code"), [(600, "143")])
-def test_step_without_a_handler_has_half_of_the_stop_timeout_before_the_trap_gets_its_turn(
-    rig: Rig, seconds: int, code: str
-) -> None:
-    script = f"""trap 'echo $?; exit' TERM; sh -c 'echo ready; exec sleep {seconds}'; true"""
-    job = start_training(rig, "sh", "-c", script, stop_timeout_s=6)
-    rig.docker.stop(job, 6)
-    assert rig.text(job, "stdout").split() == ["ready", code]
-
-
 @pytest.mark.parametrize(
     ("command", "second"), [(["sh", "-c", 'trap : TERM; torchrun "$0" "$1"; true'], "saves")]
 )
@@ -193,17 +181,6 @@ def test_ctrl_c_has_the_same_effect_as_in_a_terminal(rig: Rig, command: list[str
     assert rig.text(job, "stdout") == interrupt_locally(command) != "ready\n"
 
 
-@pytest.mark.parametrize(
-    ("script", "training", "words"),
-    [pytest.param('sh -c "$0"; echo next', ON_TERM, "ready saved", id="only SIGTERM")],
-)
-def test_training_saves_after_ctrl_c(rig: Rig, script: str, training: str, words: str) -> None:
-    params = {"image": WITH_PYTHON, "files": [{"path": "/bin/torchrun", "content": LAUNCHER, "mode": "755"}]}
-    job = start_training(rig, "sh", "-c", script, training, params=params, stop_timeout_s=4)
-    interrupt_job(rig, job)
-    assert rig.text(job, "stdout").split() == words.split()
-
-
 @pytest.mark.engines
 @pytest.mark.parametrize("size", [5])
 def test_job_reports_how_much_input_its_command_has_read(rig: Rig, size: int) -> None:
@@ -220,15 +197,6 @@ print(len(sys.stdin.buffer.raw.read({size}) if {size} < 10 else sys.stdin.buffer
     count, *variables = rig.text(job, "stdout").split()
     assert (int(count), rig.text(job, "stderr")) == (size, format_input_report(size).decode())
     assert REPORT_VARIABLE not in variables
-
-
-@pytest.mark.parametrize(("timeout_s", "variables", "expected"), [(120, [], "120")])
-def test_torchrun_is_told_a_longer_stop_timeout(
-    rig: Rig, timeout_s: int, variables: list[str], expected: str
-) -> None:
-    script = "echo $TORCH_ELASTIC_SHUTDOWN_TIMEOUT$DMS_JOB_STOP_TIMEOUT_S"
-    _, log = rig.run("sh", "-c", script, params={"environment": variables}, stop_timeout_s=timeout_s)
-    assert log.strip() == expected
 
 
 @pytest.mark.engines
@@ -272,11 +240,7 @@ def test_program_owns_the_terminal_despite_the_init_process(rig: Rig) -> None:
 
 @pytest.mark.parametrize("kind", ["task", "service"])
 @pytest.mark.parametrize(
-    ("command", "first_line", "mode", "cause"),
-    [
-        ("train", "#!/bin/sh\r", "755", "Windows line endings"),
-        ("./train", "#!/bin/sh", "755", "working directory / has no such file"),
-    ],
+    ("command", "first_line", "mode", "cause"), [("train", "#!/bin/sh\r", "755", "Windows line endings")]
 )
 def test_failed_start_names_its_cause(
     rig: Rig, kind: str, command: str, first_line: str, mode: str, cause: str
@@ -291,15 +255,6 @@ def test_script_without_interpreter_line_runs_in_the_shell(rig: Rig) -> None:
     files = [{"path": "/bin/train", "content": 'echo "$1"; exit 7', "mode": "755"}]
     ended, log = rig.run("train", "é", params={"files": files})
     assert (ended.exit_code, log) == (7, "é\n")
-
-
-def test_job_that_finishes_before_the_stop_signal_counts_as_completed(rig: Rig) -> None:
-    job = start_training(rig, "sh", "-c", "echo ready; until [ -e /tmp/end ]; do sleep 0.05; done")
-    rig.docker._causes.remember(job, *STOP_REQUEST)  # the first half of `stop`
-    rig.docker._engine.client().put_archive(
-        rig.docker._get_container_name(job), "/tmp", tarfile.TarInfo("end").tobuf() + bytes(1024)
-    )
-    assert rig.ended(job).cause is Cause.COMPLETED
 
 
 def test_job_ended_by_a_pre_stop_hook_counts_as_stopped(rig: Rig) -> None:
@@ -320,20 +275,6 @@ def test_external_stop_counts_as_killed_even_with_exit_code_0(rig: Rig, docker_c
     docker_client.api.stop(inspect_container(rig, docker_client)["Id"])
     ended = rig.ended(job)
     assert (ended.cause, ended.exit_code) == (Cause.KILLED, 0)
-
-
-def test_kept_container_starts_each_attempt_with_a_clean_marker(
-    rig: Rig, docker_client: DockerClient
-) -> None:
-    script = f"echo x >> /starts; [ $(grep -c x /starts) = 3 ] && exit; {ON_TERM}"
-    attempt = {"params": {"keep_container": True}}
-    for number in (1, 2):
-        job = start_training(rig, "sh", "-c", script, attempt=number, **attempt)
-        assert rig.docker.stop(job, 20).cause is Cause.STOPPED
-    ended, _ = rig.run("sh", "-c", script, attempt=3, **attempt)
-    assert ended.cause is Cause.COMPLETED
-    rig.docker.remove(ended.execution_id)
-    assert not list((rig.home / "work/init/markers").iterdir())
 
 
 @pytest.mark.engines

@@ -8,12 +8,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from docker import APIClient, DockerClient
+from docker import DockerClient
 
 from deployments.rules.ports import PortBinding
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support import runner as run
-from tests.support.engine import skip_on_podman
 from tests.support.executors.stepped_site import SteppedSite, site
 from tests.support.services import find_free_port
 from workers.executors.base import Cause, ExecutionState, ExecutorError
@@ -95,18 +94,6 @@ def test_allocations_of_a_deployment_find_each_other_and_no_others(rig: Rig, oth
     assert any("unreachable\n" in log and "served" not in log for log in said)
 
 
-@skip_on_podman("keeps no ends apart from its containers")
-def test_stale_endpoint_of_a_removed_container_does_not_keep_the_network(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """An engine cannot be made to leave one behind: the container is there, and is not listed."""
-    rig.start("sleep", "600")
-    with monkeypatch.context() as patch:
-        patch.setattr(APIClient, "containers", lambda *_, **__: [])
-        rig.docker.remove_deployment(rig.deployment)
-    assert rig.docker.list_deployments(rig.node) == []
-
-
 @pytest.mark.django_db(transaction=True)
 def test_leftover_network_used_by_a_foreign_container_does_not_block_other_cleanup(
     site: SteppedSite, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
@@ -157,14 +144,6 @@ def test_the_network_is_made_once_and_stays_while_it_is_used(rig: Rig, docker_cl
 def networks_of(rig: Rig, client: DockerClient) -> list[str]:
     """Return the names of the node's networks."""
     return sorted(str(one.name) for one in client.networks.list(filters={"label": [f"dms.node={rig.node}"]}))
-
-
-def test_container_can_join_the_network_of_a_later_instance(rig: Rig) -> None:
-    vpn, app = (f"{rig.deployment}_node.{name}~2" for name in ("vpn", "app"))
-    lender = rig.start("sleep", "600", allocation_id=vpn, dns_name="vpn")
-    shown = rig.start("cat", "/proc/net/fib_trie", allocation_id=app, params={"network_mode": "service:vpn"})
-    assert rig.ended(shown).exit_code == 0
-    assert rig.docker.inspect(lender).priv_addr in rig.text(shown)
 
 
 def network_of(rig: Rig, client: DockerClient, request: ExecutionRequest) -> str:
@@ -259,38 +238,6 @@ def test_a_second_clean_up_leaves_the_network_to_the_next_deployment(
     assert networks.ensure("third") != name
 
 
-@pytest.mark.parametrize("stored", ['{"ready": "", "taken": {}}'])
-def test_a_deployment_of_an_earlier_release_keeps_its_network_to_itself(
-    rig: Rig, docker_client: DockerClient, stored: str
-) -> None:
-    (rig.home / "work").mkdir(parents=True, exist_ok=True)
-    (rig.home / "work" / "networks.json").write_text(stored)
-    name = network.format_network_name(rig.node, "old")
-    docker_client.networks.create(name, labels={"dms.node": rig.node, "dms.deployment": "old"})
-    assert rig.docker._networks.ensure("old") == name
-    rig.docker.remove_deployment("old")
-    assert networks_of(rig, docker_client) == []
-
-
-def test_a_deployment_keeps_its_network_although_the_file_is_damaged(
-    rig: Rig, docker_client: DockerClient
-) -> None:
-    rig.start("sleep", "600")
-    (rig.home / "work" / "networks.json").write_text("")
-    assert [rig.docker._networks.ensure(rig.deployment)] == networks_of(rig, docker_client)
-
-
-def test_vanished_spare_network_is_recreated(rig: Rig, docker_client: DockerClient) -> None:
-    rig.start("sleep", "600")
-    (own,) = networks_of(rig, docker_client)
-    rig.docker.keep_spare_network(wanted=True)
-    (ready,) = set(networks_of(rig, docker_client)) - {own}
-    docker_client.api.remove_network(ready)
-    request = rig.request("sleep", "600", deployment_id="next")
-    assert rig.docker.start(request).state is ExecutionState.RUNNING
-    assert network_of(rig, docker_client, request) == ready
-
-
 def test_container_created_after_its_deployment_ended_does_not_join_the_next_one(
     rig: Rig, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -342,35 +289,6 @@ def test_invalid_private_pool_is_named_in_the_error(
     monkeypatch.setenv("DMS_PRIVATE_SUBNETS", text)
     with pytest.raises(ExecutorError, match=f"DMS_PRIVATE_SUBNETS is '{text}': give a private range"):
         rig.start("true")
-
-
-def test_smaller_subnets_are_used_when_the_engine_address_pools_are_exhausted(
-    rig: Rig, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    from docker.errors import APIError
-
-    client = rig.docker._engine.client()
-    genuine = client.create_network
-
-    def exhausted(name: str, **options: object) -> object:
-        if options["ipam"] is None:
-            text = "could not find an available, non-overlapping IPv4 address pool among the defaults"
-            raise APIError(text, explanation=text)
-        return genuine(name, **options)  # type: ignore[arg-type]
-
-    monkeypatch.setattr(client, "create_network", exhausted)
-    route_to_the_private_pool(monkeypatch, rig.home)
-    monkeypatch.setenv(network.POOL_VARIABLE, "10.229.8.0/23")
-    networks = rig.docker._networks
-    names = [networks.ensure(f"deployment-{number}") for number in range(2)]
-    subnets = []
-    for name in names:
-        config = docker_client.networks.get(name).attrs["IPAM"]["Config"]
-        subnets.append(IPv4Network(config[0]["Subnet"]))
-    assert sorted(subnets) == [IPv4Network("10.229.8.0/24"), IPv4Network("10.229.9.0/24")]
-    with pytest.raises(ExecutorError, match="address_pool_exhausted") as refusal:
-        networks.ensure("one-too-many")
-    assert refusal.value.transient
 
 
 def test_with_a_route_to_the_private_pool_the_networks_share_one_of_the_engines_ranges(

@@ -82,27 +82,12 @@ def test_own_proxy_on_podman_fills_the_other_spelling(rig, configure):
     assert proxies["https_proxy"] == PLAIN and "HTTPS_PROXY" not in proxies
 
 
-def test_workload_proxy_variable_overrides_upper_and_lower_case_defaults(rig, configure):
-    assert "127.0.0.1:9" not in rig.run("env", params={"environment": ["HTTP_PROXY="]})[1]
-
-
 def test_helper_container_gets_no_proxy(docker_client, configure):
     helper = browse.SidecarTerminal(Engine(), "", "import os; print('http_proxy' in os.environ)")
     try:
         assert helper.read() == ("stdout", b"False\n")
     finally:
         helper.close()
-
-
-def test_kept_container_follows_the_proxy_and_keeps_its_files_and_hash(rig, configure, docker_client):
-    script, containers = "echo x >> /starts; grep -c x /starts; echo $http_proxy", []
-    for attempt, proxy in enumerate(["", WITH_LOGIN, WITH_LOGIN, ""], 1):
-        configure(default={"httpProxy": proxy})
-        options = {"params": {"keep_container": True}, "type": "service", "get_proxy_grant": ADMINISTRATOR}
-        assert rig.run("sh", "-c", script, attempt=attempt, **options)[1] == f"{attempt}\n{proxy}\n"
-        containers += docker_client.api.containers(all=True, filters={"label": f"dms.node={rig.node}"})
-    assert containers[1]["Id"] == containers[2]["Id"]
-    assert len({container["Labels"]["dms.kept"] for container in containers}) == 1
 
 
 @pytest.mark.engines

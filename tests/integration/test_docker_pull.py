@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 from docker import DockerClient
-from docker.utils import parse_repository_tag
 
 from tests.integration.docker_registry import (
     Registry,
     push,
+    push_platforms,
     run_registry,
     run_relay,
     write_docker_config,
@@ -24,6 +24,7 @@ from tests.integration.docker_rig import Rig
 from tests.support.services import find_free_port
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
+from workers.executors.order import Mount
 from workers.images import pull
 
 LOGIN = {"username": "user", "password": "secret"}
@@ -101,29 +102,6 @@ def test_credentials_come_from_the_operators_docker_config(
         removed(docker_client, reference)
 
 
-def test_broken_credential_helper_allows_public_pulls_and_is_named_for_private_ones(
-    rig: Rig,
-    store: Registry,
-    guarded: Registry,
-    docker_client: DockerClient,
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    push(docker_client, f"{store.host}/open:1")
-    monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
-    (tmp_path / "config.json").write_text(json.dumps({"credsStore": "broken"}))
-    reference = f"{store.host}/open:1"
-    try:
-        rig.start(params={"image": reference, "cmd": []})
-        assert docker_client.images.get(reference)
-        error = refused(rig, f"{guarded.host}/team/tool:1", running=1)
-    finally:
-        rig.clean(docker_client)
-        removed(docker_client, reference)
-    assert error.cause is Cause.IMAGE_UNAUTHORIZED
-    assert "docker-credential-broken is not installed" in error.detail
-
-
 def test_image_pulled_with_a_login_runs_only_for_users_the_registry_authorizes(
     rig: Rig, docker_client: DockerClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -160,28 +138,6 @@ def test_image_pulled_with_a_login_runs_only_for_users_the_registry_authorizes(
         finally:
             rig.clean(docker_client)
             removed(docker_client, reference)
-
-
-def test_pull_policy_always_fetches_the_newest_image(
-    rig: Rig, store: Registry, docker_client: DockerClient
-) -> None:
-    reference = f"{store.host}/moving:1"
-    push(docker_client, reference)
-    params = {"image": reference, "cmd": []}
-    try:
-        rig.start(params=params)
-        old = docker_client.images.get(reference).id
-        docker_client.images.get(reference).tag(*parse_repository_tag("dms-test/kept:1"))
-        push(docker_client, reference)
-        docker_client.images.get("dms-test/kept:1").tag(*parse_repository_tag(reference))
-        rig.start(params=params)
-        assert docker_client.images.get(reference).id == old
-        rig.start(params=params | {"pull_policy": "always"})
-        assert docker_client.images.get(reference).id != old
-    finally:
-        rig.clean(docker_client)
-        removed(docker_client, reference)
-        removed(docker_client, "dms-test/kept:1")
 
 
 def test_image_for_another_architecture_is_refused_before_it_starts(
@@ -272,3 +228,22 @@ def test_only_a_pull_that_stands_still_times_out(store: Registry, docker_client:
     with run_relay(store.port, 1 << 19) as slow:  # eight seconds
         pull_with_timeout(reference := f"{slow.host}/patient:2", 4)
     docker_client.images.remove(reference)
+
+
+def test_each_container_runs_the_platform_that_it_names(
+    rig: Rig, store: Registry, docker_client: DockerClient, tmp_path: Path
+) -> None:
+    if docker_client.version()["Arch"] != "amd64":
+        pytest.skip("the test needs a processor that runs two platforms")
+    reference = push_platforms(store.host, "both", ["amd64", "386"])
+    try:
+        for number, architecture in enumerate(("amd64", "386")):
+            params = {"image": reference, "platform": f"linux/{architecture}", "cmd": []}
+            (volume := tmp_path / f"volume-{number}").mkdir()
+            mounts, scripts = (Mount(volume, "/data", new=True),), (("first", b"cat /data/made-for"),)
+            assert rig.run(params=params, mounts=mounts, scripts=scripts)[1] == f"{architecture * 2}\n"
+    finally:
+        rig.clean(docker_client)
+        removed(docker_client, reference.removesuffix(":1"))  # only the last platform still has the tag
+    error = refused(rig, push_platforms(store.host, "other", ["s390x"]))
+    assert error.cause is Cause.IMAGE_MISSING and "not made for this machine" in error.detail

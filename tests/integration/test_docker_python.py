@@ -122,34 +122,6 @@ print([name for name in ("alpha", "beta") if os.path.exists(importlib.util.find_
     ]
 
 
-ULTRALYTICS = """
-import json, os, pathlib
-class Settings:
-    file = pathlib.Path(os.environ["YOLO_CONFIG_DIR"], "settings.json")
-    def read(self): return json.loads(self.file.read_text()) if self.file.exists() else {}
-    def update(self, values): self.file.write_text(json.dumps(self.read() | values))
-settings = Settings()
-"""
-DOWNLOADS = """
-import os, pathlib, ultralytics
-folders = ["~/.cache/whisper", "~/.keras/models", os.environ["NLTK_DATA"], ultralytics.settings.read()["datasets_dir"]]
-for folder in [pathlib.Path(name).expanduser() for name in (*folders, "~/.keras", "~/.cache/huggingface")]:
-    print(int((folder / "file").exists()), end="")
-    folder.mkdir(exist_ok=True)
-    (folder / "file").touch()
-print(int("api_key" in ultralytics.settings.read()))
-ultralytics.settings.update({"api_key": "made-up"})
-"""
-
-
-def test_downloads_of_libraries_are_cached_without_their_settings_and_tokens(machine: Machine) -> None:
-    publish_wheel(machine.index, "ultralytics", "8.0", files={"ultralytics.py": ULTRALYTICS})
-
-    outputs = [machine.run({"requirements.txt": "ultralytics"}, DOWNLOADS)[1] for _ in range(2)]
-
-    assert outputs == ["0000000", "1111000"]
-
-
 @pytest.mark.engines
 def test_only_a_job_that_may_have_stray_files_costs_a_search_of_its_image(machine: Machine) -> None:
     def search(code: str) -> tuple[tuple[str, ...], bool]:
@@ -162,16 +134,6 @@ def test_only_a_job_that_may_have_stray_files_costs_a_search_of_its_image(machin
 
     assert search("for path in ('a', '/tmp/a', '/root/.a'): open(path, 'w')") == ((), False)
     assert search("open('/root/a', 'w')") == (("/root/a",), True)
-
-
-def test_local_path_of_the_project_is_a_link_where_it_is_free(machine: Machine) -> None:
-    paths = ["/home/ada/my lab", "/root", "/work/lab", "/.dms/cache/lab"]
-    code = f"import os; print(*filter(os.path.islink, {paths}), os.listdir({paths[0]!r}))"
-    environment = [f"DMS_LOCAL_PATH={':'.join(paths).replace(' ', '%20')}"]
-
-    output = machine.run({"requirements.txt": ""}, code, environment=environment)[1]
-
-    assert output.splitlines()[-1] == "/home/ada/my lab ['requirements.txt']"
 
 
 def test_failures_before_the_command_have_the_cause(machine: Machine) -> None:

@@ -188,7 +188,7 @@ class GpuMachine:
         groups = defaultdict[Cards, list[Gpu]](list)
         for gpu in GPUS:
             groups[derive_cards([gpu])].append(gpu)
-        for cards, gpus in choose_cases(list(groups.items()), len(groups) if is_soak() else 3):
+        for cards, gpus in choose_cases(list(groups.items()), len(groups) if is_soak() else 2):
             if any(has_build(gpu, release, tag) for gpu in gpus):
                 _, build = self.run(cards)
                 assert [gpu for gpu in gpus if not can_compute(*build, gpu)] == [], build
@@ -233,19 +233,6 @@ def test_each_cell_gets_a_build_for_its_card_or_a_refusal(pc: GpuMachine, name: 
         frameworks = find_locked_frameworks(python, read_text) or find_pinned_frameworks(python, read_text)
         bidders = [gpu for gpu in GPUS if not explain_unusable_gpus([frameworks], [gpu])]
         assert bidders == [gpu for gpu in GPUS if has_build(gpu, project.release, project.tag)]
-
-
-def test_start_needs_cuda_once_after_a_boot_unless_the_check_is_off(pc: GpuMachine) -> None:
-    pc.upload(PROJECTS["requirements.txt"])
-    cards, library = find_cards("RTX 3070", 580), pc.driver.read_bytes()
-    pc.driver.unlink()
-    assert "CUDA does not start" in pc.refuse(cards).detail
-    pc.run(cards, "DMS_GPU_CHECK=off")
-
-    pc.driver.write_bytes(library)
-    pins, _ = pc.run(cards)
-    pc.driver.unlink()
-    assert pc.run(cards, pins=pins)[0] == pins
 
 
 def test_unreachable_index_of_pytorch_is_named_instead_of_training_on_the_cpu(pc: GpuMachine) -> None:

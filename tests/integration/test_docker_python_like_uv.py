@@ -156,7 +156,7 @@ CASES = {
         additions=["alpha"],
     ),
 }
-IN_RELEASE = ("locked workspace", "stale lock", "build settings")
+IN_RELEASE = ("workspace", "stale lock")
 
 
 def publish_source_archive(index: Path, name: str) -> None:

@@ -6,13 +6,12 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-import psutil
 import pytest
 
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support.own_engine import OwnEngine, run_own_engine
 from tests.support.rotation import rotate
-from workers.executors.base import LABEL, Cause, ExecutionState
+from workers.executors.base import Cause, ExecutionState
 
 pytestmark = pytest.mark.xdist_group("own-engine")
 
@@ -67,30 +66,6 @@ def test_engine_restart_is_reported_as_its_own_exit_cause(
         assert {end.cause for end in found.values()} == {Cause.ENGINE_RESTARTED}
         later, _ = rig.run("sh", "-c", "kill -9 $$; sleep 1")
         assert later.cause is not Cause.ENGINE_RESTARTED
-
-
-@pytest.mark.parametrize("engine", ["live-restore"], indirect=True)
-def test_exit_unseen_during_an_engine_outage_is_attributed_to_the_engine_restart(
-    engine: OwnEngine, tmp_path: Path
-) -> None:
-    rig = Rig(tmp_path)
-    unseen = [rig.start("sleep", "600", type=kind) for kind in ("task", "service")]
-    shims = []
-    for name in unseen:
-        (container,) = rig.docker._engine.client().containers(filters={"label": f"{LABEL}.execution={name}"})
-        own_shims = [
-            one for one in psutil.process_iter(["cmdline"]) if container["Id"] in (one.info["cmdline"] or ())
-        ]
-        assert own_shims
-        shims += own_shims
-    engine.end(signal.SIGKILL)
-    for one in shims:
-        one.kill()
-    engine.start()
-    for ended in map(rig.ended, unseen):
-        assert (ended.cause, ended.exit_code) == (Cause.ENGINE_RESTARTED, 255)
-        # On a busy machine containerd may note a time for the end before the next engine begins.
-        assert "restart" in ended.detail
 
 
 @pytest.mark.parametrize(

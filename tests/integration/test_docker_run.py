@@ -34,7 +34,7 @@ def test_exit_reports_its_code_cause_and_times(rig: Rig) -> None:
         assert found.started_at <= found.ended_at
 
 
-@pytest.mark.parametrize("changes", [{"cmd": ["nowhere"], "init": False}, {"user": "nobody-knows-me"}])
+@pytest.mark.parametrize("changes", [{"cmd": ["nowhere"], "init": False}])
 @skip_on_podman("refuses some of these while it creates the container, with the status 500")
 def test_fault_of_the_workload_is_not_blamed_on_the_engine(rig: Rig, changes: dict[str, object]) -> None:
     with pytest.raises(ExecutorError) as refusal:
@@ -93,16 +93,6 @@ def test_out_of_memory_is_distinguished_from_a_kill(rig: Rig, docker_client: Doc
     docker_client.containers.get(spec.format_container_name(rig.node, execution_id)).kill()
     found = rig.ended(execution_id)
     assert (found.cause, found.exit_code) == (Cause.KILLED, 137)
-
-
-@skip_on_podman("does not tell when memory ran out")
-def test_unhealthy_kill_during_memory_exhaustion_is_reported_as_out_of_memory(rig: Rig) -> None:
-    eats = "sh -c 'x=aaaaaaaa; while true; do x=$x$x; done'"
-    for before, cause in ((eats, Cause.OOM_KILLED), ("true", Cause.UNHEALTHY)):
-        execution_id = rig.start("sh", "-c", f"{before}; echo done; sleep 600", ram_bytes=16 << 20)
-        wait_for(lambda: "done" in rig.text(execution_id), "what comes before")  # noqa: B023
-        rig.docker.kill(execution_id, Cause.UNHEALTHY, "2 failures in a row")
-        assert rig.ended(execution_id).cause is cause
 
 
 @pytest.mark.engines

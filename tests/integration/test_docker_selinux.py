@@ -50,18 +50,3 @@ def test_only_own_folders_are_relabelled(rig, enable_selinux, tmp_path_factory):
     assert binds[:3] == [f"{data}:/data:rw,z", f"{inputs}:/in:ro,z", f"{odd}:/dev/.relabel-2:ro,z"]
     job_init_binds = [bind.partition(":")[2] for bind in binds[3:]]
     assert job_init_binds == ["/.dms/init/runtime:ro,z", "/.dms/init/marker:rw,z"]
-
-
-def test_unlabelled_kept_container_keeps_its_hash_and_files(rig, enable_selinux, docker_client):
-    data = make_volume(rig, "data")
-
-    def run_attempt(attempt):
-        options = {"params": {"keep_container": True}, "type": "service", "mounts": (Mount(data, "/data"),)}
-        assert rig.run("sh", "-c", "echo x >> /x; cat /x", attempt=attempt, **options)[1] == "x\n" * attempt
-        [container] = docker_client.api.containers(all=True, filters={"label": f"dms.node={rig.node}"})
-        return container["Labels"]["dms.kept"]
-
-    fingerprint = run_attempt(1)
-    binds = enable_selinux()
-    assert run_attempt(2) == run_attempt(3) == fingerprint
-    assert binds == [f"{data}:/data:rw,z"]

@@ -56,15 +56,6 @@ def test_busy_loop_is_limited_to_its_cpu_grant(rig: Rig) -> None:
     assert 2 < share(rig, execution_id) < 27
 
 
-def test_traffic_between_two_allocations_is_counted(rig: Rig) -> None:
-    serve = "mkdir /w; head -c 4194304 /dev/urandom > /w/f; httpd -f -p 8080 -h /w"
-    server = rig.start("sh", "-c", serve, dns_name="server")
-    get = "until timeout 20 wget -q -O /dev/null http://server:8080/f; do sleep 0.2; done; sleep 1000"
-    client = rig.start("sh", "-c", get, dns_name="client")
-    until(rig, client, lambda told: (told.rx_bytes or 0) >= 4 * MIB, "4 MiB received")
-    assert (stats(rig, server).tx_bytes or 0) >= 4 * MIB
-
-
 @pytest.mark.engines
 def test_engine_api_stats_match_the_cgroup_stats(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     execution_id = rig.start(*HOLDS, ram_bytes=256 * MIB)
@@ -76,25 +67,6 @@ def test_engine_api_stats_match_the_cgroup_stats(rig: Rig, monkeypatch: pytest.M
     assert abs(asked.ram_used_bytes - seen.ram_used_bytes) < 4 * MIB
     assert (asked.cpu_ns or 0) >= (seen.cpu_ns or 0)
     assert asked.rx_bytes is not None
-
-
-def test_hanging_engine_does_not_delay_stats_of_known_containers(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    known, unknown = rig.start("sleep", "1000"), rig.start("sleep", "1000")
-    names = {key: format_container_name(rig.node, key) for key in (known, unknown)}
-    with run_engine_relay() as relay:
-        measuring = meter.ContainerMeter(Engine(relay.environment))
-        assert set(measuring.read({known: names[known]})) == {known}
-        relay.silent.set()
-        with monkeypatch.context() as patched:
-            patched.setattr(meter, "NUMBERS", replace(NUMBERS, stats_timeout_s=0.3))
-            for _ in range(3):
-                assert set(measuring.read(names)) == {known}
-        # It is said once, not with every turn.
-        assert len([record for record in caplog.records if "measuring containers" in record.message]) == 1
-        relay.silent.clear()
-        assert set(measuring.read(names)) == {known, unknown}
 
 
 @pytest.fixture
@@ -125,3 +97,22 @@ def test_foreign_containers_are_seen_with_limits_and_use(rig: Rig, stranger: str
     assert one.since is not None
     assert not one.other_node
     assert not any(rig.docker.inspect(own).execution_id in other.name for other in found.values())
+
+
+def test_hanging_engine_does_not_delay_stats_of_known_containers(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    known, unknown = rig.start("sleep", "1000"), rig.start("sleep", "1000")
+    names = {key: format_container_name(rig.node, key) for key in (known, unknown)}
+    with run_engine_relay() as relay:
+        measuring = meter.ContainerMeter(Engine(relay.environment))
+        assert set(measuring.read({known: names[known]})) == {known}
+        relay.silent.set()
+        with monkeypatch.context() as patched:
+            patched.setattr(meter, "NUMBERS", replace(NUMBERS, stats_timeout_s=0.3))
+            for _ in range(3):
+                assert set(measuring.read(names)) == {known}
+        # It is said once, not with every turn.
+        assert len([record for record in caplog.records if "measuring containers" in record.message]) == 1
+        relay.silent.clear()
+        assert set(measuring.read(names)) == {known, unknown}

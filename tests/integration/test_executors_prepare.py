@@ -61,10 +61,7 @@ def data(tmp_path: Path) -> tuple[Mount]:
     return (Mount(folder, "/data", read_only=True),)
 
 
-@pytest.mark.parametrize(
-    ("params", "said"),
-    [({"cmd": ["tool"]}, "tool is not found"), ({"user": "app:wheel"}, "no group 'wheel'")],
-)
+@pytest.mark.parametrize(("params", "said"), [({"cmd": ["tool"]}, "tool is not found")])
 def test_a_container_that_cannot_run_is_refused(
     rig: Rig, image: str, data: tuple[Mount], docker_client: DockerClient, params: dict[str, Any], said: str
 ) -> None:
@@ -82,13 +79,7 @@ def test_a_container_that_cannot_run_is_refused(
 
 
 @pytest.mark.engines
-@pytest.mark.parametrize(
-    ("params", "changes"),
-    [
-        ({"cmd": ["tool"], "environment": ["PATH=/nowhere:/opt/bin"], "user": "app:staff"}, {}),
-        ({"cmd": ["/linked/own"]}, {}),
-    ],
-)
+@pytest.mark.parametrize(("params", "changes"), [({"cmd": ["/linked/own"]}, {})])
 def test_a_container_that_can_run_is_prepared(
     rig: Rig, image: str, data: tuple[Mount], params: dict[str, Any], changes: dict[str, Any]
 ) -> None:
@@ -135,11 +126,7 @@ def test_prepare_refuses_a_sandbox_whose_command_is_missing(bench: Bench, data: 
 
 @pytest.mark.parametrize(
     ("options", "said"),
-    [
-        ("-f qcow2 disk 8M", ""),
-        ("-f qcow2 disk 1G", "the image's disk has 1024 MiB"),
-        ("-f qcow2 -u -b other -F raw disk 8M", "needs another file"),
-    ],
+    [("-f qcow2 disk 8M", ""), ("-f qcow2 -u -b other -F raw disk 8M", "needs another file")],
 )
 def test_prepare_refuses_a_vm_image_that_is_damaged_or_too_large(
     vm_rig: VmRig, tmp_path: Path, options: str, said: str

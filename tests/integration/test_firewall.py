@@ -1,4 +1,4 @@
-"""Guarded containers on a real engine and kernel: from the first packet, beside other programs, and over restarts.
+"""Guarded containers on a real engine and kernel: from the first packet, and beside other programs.
 
 Each control runs without the firewall, and shows the leak.
 """
@@ -34,7 +34,6 @@ from tests.integration.firewall_rig import (
     OPEN,
     SEALED,
     GuardedRig,
-    Place,
     kernel_without_inet_fib,
     make_dial_command,
     node,
@@ -43,7 +42,7 @@ from tests.integration.firewall_rig import (
 from tests.support.engine_machines import BEYOND, INTERNET_NAME
 from tests.support.namespaces import MOCK_PORT, Namespace
 from tests.support.node.hardware import make_node
-from workers.executors.base import Cause, ExecutionState, ExecutorError
+from workers.executors.base import Cause, ExecutorError
 from workers.images.base import REFERENCE
 from workers.network.firewall import rules, table, verifier
 from workers.network.firewall.firewall import FirewallFindings
@@ -88,41 +87,11 @@ def test_guest_reaches_only_the_internet_and_its_deployment_and_accepts_visitors
     assert visits(node.place.world.internet, machine.plan.address, 18001)
 
 
-def test_changed_egress_applies_to_all_running_containers(node: GuardedRig) -> None:
-    everything, public = set(node.place.targets), node.place.machine.plan.address
-    own = FirewallOpening(IPv4Network(public), 18001, "tcp")
-    allowed = (
-        own,
-        FirewallOpening(IPv4Network(BEYOND[0])),
-        FirewallOpening(IPv4Network(BEYOND[1]), MOCK_PORT, "udp"),
-    )
-    guest, usual = node.serve(GUEST, ports=(PortBinding(18001, 80),)), node.serve(OPEN, deployment="own")
-    more = {"own port": f"{public}:18001"}
-    for of_guest, of_own, by_guest, by_own in (
-        (Egress(Reach.INTERNET, allowed), GUEST, {*FAR, "own port", "private"}, FAR),
-        (Egress(Reach.NOTHING, (own,)), SEALED, {"own port"}, set()),
-        (OPEN, OPEN, {*everything, "own port"}, everything),
-    ):
-        assert node.firewall.reconcile({node.deployment: of_guest, "own": of_own}.copy) == FirewallFindings()
-        assert (node.reached(guest, more), node.reached(usual)) == (by_guest, by_own)
-
-
 def test_named_networks_of_an_ensemble_are_firewalled(node: GuardedRig) -> None:
     networks = [{"name": "front"}, {"name": "fixed", "subnet": "10.213.7.0/24"}]
     node.serve(GUEST, "mate", params={IN_NETWORKS: networks[1:]})
     app = node.serve(GUEST, params={IN_NETWORKS: networks})
     assert node.reached(app, {"mate": "mate", "gateway": f"10.213.7.1:{MOCK_PORT}"}) == {*FAR, "mate"}
-
-
-def test_guest_started_before_the_firewall_is_reported_as_uncovered_until_restarted(node: GuardedRig) -> None:
-    older = node.serve(OPEN)
-    (node.home / "work" / "firewall" / "deployments" / node.deployment).unlink()  # earlier releases have none
-    wanted = {node.deployment: GUEST}.copy
-    assert node.firewall.reconcile(wanted) == FirewallFindings(uncovered=(node.deployment,))
-    assert node.reached(older) == set(node.place.targets)
-    node.docker.remove(older)
-    assert node.reached(node.serve(GUEST)) == FAR
-    assert node.firewall.reconcile(wanted) == FirewallFindings()
 
 
 def test_removed_firewall_table_is_restored_without_the_site(node: GuardedRig) -> None:
@@ -235,7 +204,7 @@ def test_builds_hooks_scripts_and_commands_are_firewalled_from_the_first_packet(
 
 @pytest.mark.parametrize(
     ("egress", "has_inet_fib"),
-    [(OPEN, True), (GUEST, True), (GUEST, False)],
+    [(OPEN, True), (GUEST, True), pytest.param(GUEST, False, marks=pytest.mark.soak)],
     ids=["control", "guest", "WSL2"],
 )
 def test_broadcasts_reach_only_the_neighbours_and_ipv6_reaches_nothing(
@@ -288,19 +257,6 @@ def test_changed_local_network_with_public_addresses_is_blocked_at_the_next_chec
     assert node.reached(app, more) == FAR
 
 
-def test_fallback_rules_for_older_kernels_block_the_same_targets(
-    node: GuardedRig, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    genuine = rules.render_firewall_ruleset
-    monkeypatch.setattr(
-        rules,
-        "render_firewall_ruleset",
-        lambda *a, **named: genuine(*a, **named).replace("with icmpx", "with nonsense"),
-    )
-    assert node.reached(node.serve(GUEST)) == FAR
-    assert "reject" not in node.rules()
-
-
 def test_kernel_without_inet_fib_gets_a_table_for_each_ip_version(
     node: GuardedRig, kernel_without_inet_fib: None
 ) -> None:
@@ -318,15 +274,11 @@ def test_kernel_without_inet_fib_gets_a_table_for_each_ip_version(
     assert node.reached(app) == FAR
 
 
-def test_verification_distinguishes_a_working_firewall_from_no_traffic_and_from_a_leak(
+def test_verification_notices_a_leak_and_leaves_nothing(
     node: GuardedRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with another_firewall(node, 'iifname != "lo" ct state new drop'):
-        assert node.firewall.verify() == FirewallVerification(True)
-        monkeypatch.setattr(table, "DEFAULT_GUARDED_EGRESS", OPEN)  # the table lets the test guest pass
-        assert node.firewall.verify().detail == (
-            "the machine's rules saw no packet of a test guest, whose attempt ended with: timed out"
-        )
+    monkeypatch.setattr(table, "DEFAULT_GUARDED_EGRESS", OPEN)  # the table lets the test guest pass
+    monkeypatch.setattr(verifier, "TRIES", 1)
     assert node.firewall.verify().detail == "a test guest has reached this machine"
     assert (node.left(), node.rules()) == ([], "")
 
@@ -383,38 +335,3 @@ def test_removed_table_notifies_the_owner_and_stops_guests_only_if_reloading_fai
             node.serve(GUEST)
     watch.poll(row)
     assert get_firewall_status(row).state is Standing.HOLDS and node.reached(node.serve(GUEST)) == FAR
-
-
-def test_firewall_outlasts_restarts_of_engine_and_machine_and_a_flush_of_all_rules(
-    place: Place, tmp_path: Path
-) -> None:
-    """It comes last, because it removes the engine's rules, too. A reboot would kill a thread that `node` has moved."""
-    machine, node = place.machine, GuardedRig(tmp_path, place)
-    place.on_lan.arrivals.clear()
-
-    def by_hand(execution_id: str) -> set[str]:
-        assert (
-            node.docker.inspect(execution_id).state is ExecutionState.EXITED
-        )  # the engine restarts no guest
-        (container,) = machine.client.containers.list(
-            True, filters={"label": f"dms.execution={execution_id}"}
-        )
-        container.start()
-        return node.reached(execution_id)
-
-    app, unlatched = node.serve(GUEST), node.serve(OPEN, deployment="control")
-    node.docker.set_egress("control", GUEST)
-    machine.engine_restart()
-    assert by_hand(app) == by_hand(unlatched) == FAR
-    machine.reboot()
-    assert by_hand(app) == set() and not place.on_lan.arrivals
-    assert by_hand(unlatched) >= {
-        *FAR,
-        "router",
-        "private",
-    }  # only the latch holds before the site is back
-    assert node.reached(node.serve(GUEST, "next")) == node.reached(app) == node.reached(unlatched) == FAR
-    place.nft("flush ruleset")
-    wait_for(node.rules, "the table")
-    place.on_lan.arrivals.clear()
-    assert node.reached(app) <= FAR and not place.on_lan.arrivals

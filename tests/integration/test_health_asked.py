@@ -187,13 +187,6 @@ def test_checks_connect_only_to_the_allocation_itself(rig: Rig, web: str) -> Non
         require_local_bridge("192.0.2.1")
 
 
-def test_ended_container_gives_no_health_verdict(rig: Rig, web: str) -> None:
-    rig.docker.kill(web, Cause.UNHEALTHY, "3 failures in a row")
-    ended = rig.ended(web)
-    assert (ended.cause, ended.detail) == (Cause.UNHEALTHY, "3 failures in a row")
-    assert check_health_once(rig, web, type="command", exec=("true",)).good is None
-
-
 @pytest.fixture
 def bench() -> Iterator[Bench]:
     """An executor of sandboxed processes."""

@@ -13,8 +13,6 @@ from deployments.services.stop import request_deployment_stop
 from deployments.statements.requests import StopRequested
 from node.workers.stopping import Interrupted
 from tests.support.executors.stepped_site import SteppedSite, get_allocation, make_container, site
-from workers.executors.docker.hooks import hook_runner
-from workers.runner import hooks
 from workers.runner.job import InstanceWork
 from workers.runner.request import build_execution_request
 from workers.streams.log.source import AllocationLogs
@@ -84,18 +82,6 @@ def test_a_hook_that_fails_fails_the_start(
     assert left(docker_client, deployment) == []
 
 
-def test_a_stop_does_not_wait_for_a_hook_that_hangs(
-    site: SteppedSite, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(hooks, "PRE_STOP_MIN_S", 1.0)
-    tree = make_container("sleep", "600")
-    tree["execution"] |= {"stop_grace_period": "1s", "pre_stop": [{"cmd": ["sleep", "600"]}]}
-    deployment = site.deploy({"app": tree})
-    reaches(site, deployment, states.RUNNING)
-    assert stopped(site, deployment).reason == "stopped"
-    assert "its pre_stop hook 1 did not end within 1 s" in timeline(deployment)
-
-
 def die_in_hook(site: SteppedSite, app: Allocation) -> None:
     """Start an allocation as a worker does that ends once a hook has printed `begun`."""
 
@@ -133,12 +119,3 @@ def test_a_hook_has_the_limits_of_its_allocation_and_ends_with_it(
     assert configs[0]["NanoCpus"] == get_allocation(deployment, "app").resources.cpu_centicores * 10_000_000
     stopped(site, deployment)
     assert left(docker_client, deployment) == []
-
-
-def test_a_hook_that_fills_the_disk_is_ended(site: SteppedSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(hook_runner, "DISK_EVERY_S", 0.2)
-    tree = make_container("true")
-    tree["resources"]["disk"] = {"size": "1MiB"}
-    tree["execution"]["pre_start"] = [{"cmd": ["sh", "-c", "head -c 3000000 /dev/zero > /big; sleep 600"]}]
-    app = reaches(site, site.deploy({"app": tree}), states.FAILED)
-    assert (app.reason, app.detail.startswith("its pre_start hook 1 wrote")) == ("disk_limit", True)

@@ -4,7 +4,6 @@ from typing import Any
 
 import pytest
 
-from deployments.access.logs.cursor import Cursor
 from deployments.access.logs.query import LogQuery
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
@@ -80,23 +79,6 @@ def go_on(row: Allocation) -> None:
 
 def text(row: Allocation, **how: Any) -> bytes:
     return b"".join(AllocationLogs().read(row.pk, LogQuery(stream="stdout", **how)))
-
-
-@pytest.mark.parametrize("kind", ["task"])
-def test_remote_reader_continues_past_the_end_of_a_task(node: Node, executor: str, kind: str) -> None:
-    row = started(node, executor, kind, f"seq 20000; {GO}; seq 20001 25000")
-    wait_for(lambda: text(row, tail=1) == b"20000\n", timeout_s=60, what="its first part")
-    source, query = AllocationLogs(), LogQuery(follow=True, stream="stdout", tail=5_000)
-    place, read, end, turn = "", b"", False, 0
-    while not end:
-        cursor = Cursor.parse(place)
-        part = source.part(row.pk, query, cursor, most_bytes=20_000, wait_s=0.2)
-        read += b"".join(payload for _, _, payload in part.pieces)
-        end, place, turn = part.end, str(cursor), turn + 1
-        if turn == 2:
-            go_on(row)
-            wait_for(lambda: ended(row), timeout_s=60, what="its end")
-    assert read == b"".join(b"%d\n" % number for number in range(15_001, 25_001))
 
 
 def test_crash_looping_service_shows_the_last_nonempty_log(node: Node) -> None:

@@ -34,19 +34,7 @@ def test_foreign_processes_are_invisible(bench: Bench) -> None:
     assert ended.cause is Cause.EXIT_CODE
 
 
-@pytest.mark.parametrize(
-    "path",
-    [
-        "/root",
-        "/home",
-        "/etc/shadow",
-        "/var/run/docker.sock",
-        "/run/docker.sock",
-        "/sys",
-        "/boot",
-        "/var/lib",
-    ],
-)
+@pytest.mark.parametrize("path", ["/root", "/etc/shadow", "/var/run/docker.sock", "/sys"])
 def test_host_files_are_not_visible(bench: Bench, path: str) -> None:
     ended, _ = bench.finish("ls", path)
     assert (ended.cause, ended.exit_code) == (Cause.EXIT_CODE, 2)

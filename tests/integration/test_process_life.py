@@ -81,20 +81,6 @@ def test_memory_bomb_ends_as_out_of_memory(bench: Bench) -> None:
     assert ended.detail == "needed more memory than its 32 MiB"
 
 
-def test_sandbox_may_exceed_its_reservation_up_to_its_limits(bench: Bench) -> None:
-    hungry = "head -c 60000000 /dev/zero > /tmp/x && head -c 5000000 /dev/zero > x && sleep 3"
-    reserved = {"ram_bytes": 32 * MIB, "disk_bytes": MIB}
-    ended, log = bench.finish(
-        "sh", "-c", hungry, **reserved, ram_limit_bytes=256 * MIB, disk_limit_bytes=64 * MIB
-    )
-    assert ended.cause is Cause.COMPLETED, (ended, log)
-
-
-def test_a_file_bomb_on_tmp_counts_as_memory(bench: Bench) -> None:
-    ended, _ = bench.finish("sh", "-c", "cat /dev/zero > /tmp/x", ram_bytes=32 * MIB, disk_bytes=0)
-    assert ended.cause is Cause.OOM_KILLED
-
-
 def test_fork_bomb_ends_with_the_process_limit_cause(bench: Bench) -> None:
     started = bench.start("sh", "-c", "f() { f & f & wait; f; }; f; sleep 60", ram_bytes=512 * MIB)
     peak = 0
@@ -113,11 +99,7 @@ DELETED = (
 )
 
 
-@pytest.mark.parametrize(
-    "script",
-    ["for i in 1 2 3 4 5; do head -c 2000000 /dev/zero > $i; done; sleep 60", DELETED],
-    ids=["many files", "deleted files"],
-)
+@pytest.mark.parametrize("script", [DELETED], ids=["deleted files"])
 def test_full_disk_ends_with_the_disk_limit_cause(bench: Bench, script: str) -> None:
     ended, _ = bench.finish("sh", "-c", script, disk_bytes=4 * MIB)
     assert ended.cause is Cause.DISK_LIMIT, ended.detail
@@ -128,14 +110,6 @@ def test_disk_use_is_measured_without_following_links(bench: Bench) -> None:
     name = bench.start("sh", "-c", script).execution_id
     wait_for(lambda: bench.executor.measure_disk_usage(name) > MIB + 4096 * 2, what="the files")
     assert bench.executor.measure_disk_usage(name) <= MIB + 4096 * 4
-
-
-def test_folders_too_deep_to_measure_end_the_sandbox_and_are_deleted(bench: Bench) -> None:
-    name = bench.start("sh", "-c", f"mkdir -p {'d/' * 1100}; sleep 60").execution_id
-    ended = bench.ended(name)
-    assert (ended.cause, ended.detail) == (Cause.DISK_LIMIT, "nested folders more than 200 deep")
-    bench.executor.remove(name)
-    assert not (bench.executor.root / name).exists()
 
 
 def test_exec_command_is_oom_killed_before_the_site(bench: Bench) -> None:

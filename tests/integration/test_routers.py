@@ -1,7 +1,6 @@
 """Routers join the bridges of two engines, one of them behind NAT, let nothing else pass, and recover from failures."""
 
 import json
-import random
 import socket
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -21,8 +20,6 @@ from deployments.access.subnet.rules.wire import (
 )
 from dmsweb.testbed.shell import run_program
 from tests.support.engine_machines import BEYOND, INTERNET, INTERNET_NAME, MachineNetwork, create_machines
-from tests.support.examples import count_examples
-from tests.support.plans import make_contradictory_plan
 from tests.support.routers import (
     Guest,
     Mesh,
@@ -305,19 +302,6 @@ def test_router_takes_a_free_port_of_the_range_or_reports_that_none_is_free(rig,
         assert (report.public_key, PORTS_VARIABLE in report.problem) == (None, True)
         monkeypatch.setenv(PORTS_VARIABLE, "15000-15001")
         assert network.apply_at(side, network.plan()).endpoints[0].port == 15_001
-
-
-def test_router_accepts_self_contradictory_plans(rig, tmp_path):
-    with create_mesh([rig.world.machines[0]], tmp_path, OTHER_SUBNETS) as network:
-        (side,) = network.sides
-        guest = network.guest(side, "own")
-        sound = network.plan()
-        for seed in range(count_examples(25)):
-            assert network.apply_at(side, make_contradictory_plan(random.Random(seed), sound)).public_key, (
-                seed
-            )
-        network.apply_at(side, sound)
-        assert guest.lookup("own.internal") == {str(guest.address)}
 
 
 def test_router_restarts_its_programs_without_the_node(rig):

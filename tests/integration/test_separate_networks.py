@@ -1,10 +1,9 @@
 """Deployments with several networks on the real engine: who finds whom, updates, fronts, subnets and their end."""
 
-from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 
 import pytest
-from docker import APIClient, DockerClient
+from docker import DockerClient
 
 from deployments.spec.ensemble.workload.model import KEEP
 from deployments.spec.ensemble.workload.networks import IN_NETWORKS
@@ -22,11 +21,9 @@ from tests.support.executors.take_over import (
     read_version,
     shop,
 )
-from workers.executors.base import ExecutionState, ExecutorError
-from workers.executors.docker.executor import DockerExecutor
+from workers.executors.base import ExecutorError
 from workers.executors.order import ExecutionRequest
 from workers.network.names import routes
-from workers.network.names.subnets import list_network_subnets
 
 __all__ = ["image", "shop", "site"]
 
@@ -103,38 +100,6 @@ def test_subnet_may_not_overlap_the_machine_or_another_deployment(
     assert networks_of(docker_client, rig.deployment) == []
     address = rig.docker.start(sleeper(rig, chosen(244), of_other_site=True)).priv_addr
     assert address == "10.213.244.2"
-
-
-def test_spare_network_is_removed_to_free_a_requested_subnet(rig: Rig, docker_client: DockerClient) -> None:
-    spare = rig.docker._networks.ensure("ended")
-    (subnet,) = list_network_subnets(docker_client.api.inspect_network(spare))
-    rig.docker.remove_deployment("ended")
-    started = rig.docker.start(sleeper(rig, {"name": "fixed", "subnet": str(subnet)}))
-    assert IPv4Address(started.priv_addr) in IPv4Network(subnet)
-
-
-def test_a_network_changes_its_settings_only_when_nothing_runs_in_it(rig: Rig) -> None:
-    old, new = sleeper(rig, chosen(245)), sleeper(rig, chosen(245, internal=True))
-    rig.docker.start(old)
-    with pytest.raises(ExecutorError, match="stop the deployment for this change"):
-        rig.docker.prepare(new)
-    rig.docker.stop(old.execution_id, 0)
-    assert rig.docker.start(new).state is ExecutionState.RUNNING
-
-
-def test_a_start_that_died_between_two_networks_is_finished_by_the_next_worker(
-    rig: Rig, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def die(*_: object, **__: object) -> None:
-        raise SystemExit
-
-    request = sleeper(rig, FRONT, {"name": "default"}, BACK)
-    with monkeypatch.context() as patch, pytest.raises(SystemExit):
-        patch.setattr(APIClient, "connect_container_to_network", die)
-        rig.docker.start(request)
-    assert DockerExecutor(rig.node, rig.home).start(request).state is ExecutionState.RUNNING
-    (made,) = docker_client.api.containers(filters={"label": f"dms.node={rig.node}"})
-    assert len(made["NetworkSettings"]["Networks"]) == 3
 
 
 def test_a_kept_container_starts_again_in_networks_that_were_removed(

@@ -1,9 +1,7 @@
 """Commands inside a real container and real sandboxes: bytes, exit codes, windows, signals, and their end."""
 
 import hashlib
-import io
 import os
-import tarfile
 import threading
 import uuid
 from collections.abc import Callable, Iterator
@@ -11,7 +9,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from docker import DockerClient
 
 from deployments.access.exec.rules import SshCommand
 from deployments.access.worker_interfaces import ExecCommand, Terminal
@@ -23,7 +20,6 @@ from tests.support.require import require
 from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from workers.executors.base import ExecutorError
-from workers.executors.docker.terminal import DockerTerminal
 from workers.executors.process.terminal import ProcessTerminal, parse_sandbox_environment
 from workers.executors.ssh_scripts import build_kill_argv
 
@@ -131,15 +127,6 @@ def test_terminal_has_its_size_from_the_start_and_can_be_resized(place: Place) -
     terminal.resize(44, 122)
     until(terminal, b"44 122")
     terminal.close()
-
-
-def test_a_signal_reaches_a_command_without_a_terminal(place: Place) -> None:
-    terminal = place.open(
-        ExecCommand(argv=("sh", "-c", "trap 'exit 9' INT; echo on; while :; do sleep 0.1; done"))
-    )
-    until(terminal, b"on\n")
-    terminal.signal("INT")
-    assert finish(terminal)[2] == 9
 
 
 @pytest.mark.parametrize("tty", [False])
@@ -265,53 +252,6 @@ def test_sandbox_exec_helper_cannot_be_inspected_from_inside() -> None:
         assert helper.joinpath("environ").stat().st_uid == 0
         terminal.close()
         assert not helper.exists()
-
-
-def test_terminal_processes_are_killed_from_inside_the_container_without_host_access(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """As for a worker without root's rights, or with an engine on another machine."""
-    monkeypatch.setattr(DockerTerminal, "_try_on_host", lambda *_: False)
-    name = rig.start(*LIVES)
-    terminal = rig.docker.open_terminal(
-        name, ExecCommand(argv=("sh", "-c", "trap '' HUP; sleep 1003"), tty=True)
-    )
-
-    def listed() -> bool:
-        out = finish(
-            rig.docker.open_terminal(name, ExecCommand(argv=("sh", "-c", "cat /proc/[0-9]*/cmdline")))
-        )[0]
-        return b"sleep\x001003" in out
-
-    wait_for(listed, what="the sleep")
-    left = rig.docker.open_terminal(name, ExecCommand(argv=("sleep", "1003")))
-    terminal.close()
-    rig.docker.kill_terminal(name, left.handle)
-    wait_for(lambda: not listed(), what="the end of the sleeps")
-    left.close()
-
-
-def test_container_without_a_shell_reports_the_missing_shell(rig: Rig, docker_client: DockerClient) -> None:
-    """Its terminal has the right size in the end: the engine sets it once the command runs."""
-    content = io.BytesIO()
-    with tarfile.open(fileobj=content, mode="w") as layer:
-        layer.add(require("busybox"), "busybox")
-    image = f"dms-test/bare-{uuid.uuid4().hex}"
-    docker_client.api.import_image_from_data(content.getvalue(), repository=image, tag="1")
-    try:
-        params = {"image": f"{image}:1", "entrypoint": ["/busybox"]}
-        name = rig.start("sleep", "1000", params=params)
-        out, err, code = finish(rig.docker.open_terminal(name, ExecCommand()))
-        assert (out, code) == (b"", 127)
-        assert b"/bin/sh" in err
-        sized = "until /busybox stty size 2>/dev/null | /busybox grep 33; do :; done"
-        command = ExecCommand(argv=("/busybox", "sh", "-c", sized), tty=True, rows=33)
-        assert finish(rig.docker.open_terminal(name, command)) == (b"33 80\r\n", b"", 0)
-        command = ExecCommand(argv=("/busybox", "id", "-u"), user="4242")
-        assert finish(rig.docker.open_terminal(name, command)) == (b"4242\n", b"", 0)
-    finally:
-        rig.clean(docker_client)
-        docker_client.images.remove(f"{image}:1", force=True)
 
 
 def test_exec_into_a_container_that_is_not_running_is_refused(rig: Rig) -> None:

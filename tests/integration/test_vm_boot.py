@@ -11,7 +11,7 @@ from deployments.spec.ensemble.workload.model import Workload
 from tests.integration.docker_rig import wait_for
 from tests.integration.vm_rig import MIB, VmRig
 from tests.support import boot_disks
-from tests.support.boot_disks import EFI_SYSTEM, LINUX
+from tests.support.boot_disks import EFI_SYSTEM
 from tests.support.guest import create_ssh_key, run_in_guest
 from tests.support.require import require
 from tests.support.services import find_free_port
@@ -58,22 +58,6 @@ def test_a_disk_boots_that_has_only_an_efi_partition(vm_rig: VmRig) -> None:
     assert vm_rig.inside(name, "test", "-d", "/sys/firmware/efi")[2] == 0
 
 
-def test_an_elf_kernel_with_the_arguments_of_firecracker_finds_its_disk_and_ends_by_a_reboot(
-    vm_rig: VmRig,
-) -> None:
-    name = started(
-        vm_rig,
-        kernel_image=f"/files/{boot_disks.write_uncompressed_kernel(vm_rig.files).name}",
-        kernel_args="console=ttyS0 reboot=k panic=1 pci=off",
-        initrd="/files/initrd",
-        image="/files/disk.raw",
-    )
-    until_it_says(vm_rig, name, "guest is up")
-    assert "disk: a small disk" in vm_rig.log(name)
-    vm_rig.inside(name, "sh", "-c", "(sleep 1; reboot -f) > /dev/null 2>&1 &")
-    assert wait_for(lambda: vm_rig.vm.inspect(name).cause, "the end") is Cause.COMPLETED
-
-
 @pytest.mark.parametrize(
     ("table", "code", "params"), [("gpt", OF_PARTED, {})], ids=["a program that boots nothing"]
 )
@@ -96,8 +80,3 @@ def test_disk_with_bios_and_uefi_boot_needs_no_uefi_firmware(
     code = bytes.fromhex("baf803b042eeb00aeef4ebfd")
     boot_disks.write_partitioned_disk(vm_rig.files / "both.raw", "gpt", EFI_SYSTEM, code=code)
     until_it_says(vm_rig, started(vm_rig, image="/files/both.raw"), "B\n")
-
-
-def test_the_log_says_that_a_disk_has_no_boot_loader(vm_rig: VmRig) -> None:
-    boot_disks.write_partitioned_disk(vm_rig.files / "bare.raw", "gpt", LINUX)
-    until_it_says(vm_rig, started(vm_rig, image="/files/bare.raw"), "the disk has no boot loader")

@@ -85,9 +85,6 @@ GROUPS = {
             "/usr/lib/grub/x86_64-efi/linux.mod": "grub-efi-amd64-bin",
             "/usr/share/OVMF/OVMF_CODE_4M.fd": "ovmf",
             "sfdisk": "fdisk",
-            "lz4": "lz4",
-            "xz": "xz-utils",
-            "zstd": "zstd",
             "dropbear": "dropbear-bin",
         }
     ),

@@ -1,4 +1,4 @@
-"""The ways in which a guest of `guest.make` can boot: GRUB for a BIOS or for UEFI, and an uncompressed kernel."""
+"""Disks from which the smallest guest boots, with GRUB for a BIOS or for UEFI."""
 
 import subprocess
 from pathlib import Path
@@ -7,7 +7,6 @@ from tests.support.require import require
 
 MIB, SECTOR = 1 << 20, 512
 BOOT_CODE_BYTES = 440
-FORMATS = {b"\x1f\x8b": "gzip", b"\x02!L\x18": "lz4", b"\xfd7zXZ": "xz", b"\x28\xb5\x2f\xfd": "zstd"}
 EFI_SYSTEM, LINUX = "type=uefi", "type=linux"
 # Debian's cloud images write to the screen and to the serial console like this.
 MENU = """
@@ -53,25 +52,6 @@ def write_grub_disk(folder: Path, *, uefi: bool) -> Path:
         _write(disk, 0, (modules / "boot.img").read_bytes()[:BOOT_CODE_BYTES])
         _write(disk, SECTOR, core.read_bytes())
     return disk
-
-
-def write_uncompressed_kernel(folder: Path) -> Path:
-    """Write the ELF file that the kernel of `folder` holds, as Firecracker takes it."""
-    kernel = (folder / "vmlinuz").read_bytes()
-    # https://docs.kernel.org/arch/x86/boot.html: setup_sects, payload_offset and payload_length
-    offset, length = (int.from_bytes(kernel[at : at + 4], "little") for at in (0x248, 0x24C))
-    start = (kernel[0x1F1] + 1) * SECTOR + offset
-    (folder / "vmlinux").write_bytes(unpack_payload(kernel[start : start + length]))
-    return folder / "vmlinux"
-
-
-def unpack_payload(payload: bytes) -> bytes:
-    """Return what a kernel's payload holds. Each distribution chooses the format, and the first bytes tell it."""
-    program = next((name for magic, name in FORMATS.items() if payload.startswith(magic)), None)
-    assert program, f"the kernel is packed in an unknown format: {payload[:6].hex()}"
-    # The size of the result follows. Only gzip counts it as its own.
-    packed = payload if program == "gzip" else payload[:-4]
-    return subprocess.run([require(program), "-dc"], input=packed, capture_output=True, check=True).stdout
 
 
 def _write(disk: Path, at: int, content: bytes) -> None:

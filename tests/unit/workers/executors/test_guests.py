@@ -36,6 +36,13 @@ def test_qemu_command_line_has_the_required_safety_options() -> None:
     assert accelerators[0] == "kvm"
 
 
+def test_kernel_with_the_arguments_of_firecracker_keeps_its_pci_bus_and_ends_by_a_reboot() -> None:
+    params = {"kernel_image": "/files/vmlinux", "kernel_args": "console=ttyS0 reboot=k pci=off"}
+    line = build_qemu_command(make_request(params=params, ram_bytes=512 * MIB), kvm=False, seeded=False)
+    assert line[line.index("-append") + 1] == "console=ttyS0 reboot=k"
+    assert "-no-reboot" in line
+
+
 def test_the_uefi_firmware_is_the_first_whole_one_without_secure_boot(tmp_path: Path) -> None:
     assert search_firmware_folders([tmp_path, tmp_path / "none"]) is None
     (tmp_path / "10-damaged.json").write_text("[")

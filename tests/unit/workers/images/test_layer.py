@@ -1,8 +1,10 @@
 import io
+import sysconfig
 import tarfile
 from pathlib import Path
 
 from tests.support.folders import write_files
+from workers.images.base import WITH_PYTHON
 from workers.images.base_files import BaseImageLayer
 
 
@@ -49,3 +51,8 @@ def test_common_terminals_are_copied_from_both_layouts_of_terminfo(tmp_path: Pat
         files = [Path("/", entry.name) for entry in archive if entry.isfile()]
     copied = [file for file in files if file.is_relative_to(tmp_path)]
     assert copied == [tmp_path / "conda/64/dumb", tmp_path / "debian/x/xterm"]
+
+
+def test_name_of_the_helper_image_changes_with_the_sites_python() -> None:
+    """Else an upgraded site would run its programs with the Python of an earlier release."""
+    assert WITH_PYTHON.endswith(f":{sysconfig.get_python_version()}")
