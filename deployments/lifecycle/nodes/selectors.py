@@ -56,6 +56,14 @@ def find_offline_work(instances: QuerySet[Allocation]) -> Iterator[OfflineWork]:
     return find_offline_instances(instances.exclude(status__in=states.ALLOCATION_TERMINAL))
 
 
+def has_offline_machines() -> bool:
+    """Say whether `find_offline_instances` can find anything. Building its query takes ten times as long as this."""
+    return (
+        Part.objects.exclude(lost_at=None, left_at=None).exists()
+        or Node.known.exclude(lost_at=None, left_at=None).exists()
+    )
+
+
 def find_offline_instances(instances: QuerySet[Allocation]) -> Iterator[OfflineWork]:
     """Yield those of the instances whose machine or site is offline, also ended ones."""
     parts = Part.objects.filter(deployment=OuterRef("deployment"), site=OuterRef("node__site"))

@@ -23,7 +23,11 @@ from deployments.engine.update.changes import require_movable, start_requested_m
 from deployments.engine.update.moves import pin_nodes_to_peer
 from deployments.lifecycle.allocation.services.checkpoints import find_last_copy, iter_saved_results
 from deployments.lifecycle.allocation.services.lifecycle import abandon_instances
-from deployments.lifecycle.nodes.selectors import find_offline_instances, list_placed_jobs
+from deployments.lifecycle.nodes.selectors import (
+    find_offline_instances,
+    has_offline_machines,
+    list_placed_jobs,
+)
 from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.lifecycle.version.services import create_next_version
 from deployments.models import Allocation, Deployment, Version
@@ -163,6 +167,8 @@ def _get_unpinned_version(deployment: Deployment, nodes: Collection[str], mover:
 
 def map_overdue_jobs(now: datetime) -> dict[str, list[str]]:
     """Map deployments to their ensemble nodes whose machine has been offline for longer than their `move_after`."""
+    if not has_offline_machines():
+        return {}
     overdue = defaultdict[str, list[str]](list)
     jobs = list_placed_jobs(
         Allocation.objects.filter(deployment__series="", deployment__running_at__isnull=False)
