@@ -41,7 +41,7 @@ LEFT_OUT = {
         node/deployment/update/hook/new node/deployment/update/hook/remove node/deployment/update/hook/renew
         node/vm/start/custom node/vm/stop node/volume/backup/deployment backup/start node/deployment/update/resize
     """,
-    "It acts on work that is under way, whose end each step awaits. test_any_order cancels and promotes.": """
+    "It acts on work that is under way, whose end each step awaits. test_search cancels and promotes.": """
         node/deployment/array/cancel node/deployment/array/retry node/deployment/update/cancel
         node/deployment/update/promote node/volume/copy/cancel
     """,

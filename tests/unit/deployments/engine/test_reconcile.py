@@ -1,4 +1,4 @@
-"""Single decisions of `reconcile`, from facts that are written out. `any_order` tries them in every order."""
+"""Single decisions of `reconcile`, from facts that are written out. `simulation/test_search.py` tries random orders."""
 
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -21,16 +21,31 @@ from deployments.remote.rules.leases import (
 )
 from deployments.rules.reasons import fill_reason_fields
 from deployments.rules.states import AllocationStatus, Desired, PartState, Status
-from deployments.spec.ensemble.model import CONTINUE, UpdateSpec
+from deployments.rules.versions import DesiredAllocation
+from deployments.spec.ensemble.model import CONTINUE, AllocationSpec, UpdateSpec, VolumeSpec
 from deployments.statements.placement import WaitingForBids
 from deployments.statements.status import FormerVersionKept
-from tests.unit.deployments.engine.any_order.network import NODES, wanted
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
 HERE = MachineFacts(id=UUID(int=1), name="here")
 THERE = MachineFacts(id=UUID(int=2), name="there", site="did:there")
 PART = PartFacts(site=THERE.site, name="there", state=PartState.ALLOCATED, heard_at=NOW)
 LAUNCH: dict[str, Any] = {"running_at": None, "status": Status.PROVISIONING}
+# The ensemble node of each allocation.
+NODES = {"db": "shop", "web": "shop", "mail": "post", "cache": "memory", "api-1": "pool", "api-2": "pool"}
+DATA = VolumeSpec(type="local", src="data", mount_destination="/data")
+
+
+def make_desired(name: str, image: str) -> DesiredAllocation:
+    """Return one allocation of a version. `db` writes to a volume, and `web` depends on it."""
+    spec = AllocationSpec(
+        name=name,
+        type="service",
+        depends_on=("db",) if name == "web" else (),
+        volumes=(DATA,) if name == "db" else (),
+        copy_of="api" if NODES[name] == "pool" else "",
+    )
+    return DesiredAllocation(spec=spec, node=NODES[name], hash=f"{name}:{image}", redeploy=True, pinned=False)
 
 
 def make_instance(name: str, image: str = "1", **changes: Any) -> Instance:
@@ -61,7 +76,7 @@ def make_facts(version: str, *instances: Instance, **changes: Any) -> Deployment
     images = dict(pair.split(":") for pair in version.split())
     usual = DeploymentFacts(
         id="shop",
-        version={name: wanted(name, image=image) for name, image in images.items()},
+        version={name: make_desired(name, image=image) for name, image in images.items()},
         instances=instances,
         parts={PART.site: PART} if any(instance.site for instance in instances) else {},
         status=Status.RUNNING,
@@ -288,7 +303,7 @@ def test_ensemble_node_stays_on_its_machine_after_a_partial_update() -> None:
 def test_an_ensemble_node_leaves_its_machine_only_when_all_its_successors_are_prepared() -> None:
     def planned(*, prepared: bool) -> list[str]:
         web = make_successor("web", machine=THERE, prepared=prepared, round=2)
-        before = {name: wanted(name, image="1") for name in ("db", "web")}
+        before = {name: make_desired(name, image="1") for name in ("db", "web")}
         update = UpdateFacts(number=2, previous=1, other=before, round=1, patience_s=600, changed_at=NOW)
         return plan_actions(
             make_facts(
@@ -297,3 +312,41 @@ def test_an_ensemble_node_leaves_its_machine_only_when_all_its_successors_are_pr
         )
 
     assert (planned(prepared=False), planned(prepared=True)[0]) == ([], "retire shop.web")
+
+
+def test_successors_do_not_wait_to_spare_instances_that_have_all_failed() -> None:
+    failed = {"status": AllocationStatus.FAILED, "cause": "exit_code"}
+    facts = make_facts(
+        "mail:2 cache:2",
+        *(make_instance(name, **failed) for name in ("mail", "cache")),
+        make_successor("mail", round=2, prepared=True),
+        make_successor("cache", round=2),
+        round=2,
+    )
+    assert "switch over to post.mail" in plan_actions(facts)
+
+
+def test_failed_rollback_keeps_working_instances_of_a_restarted_deployment() -> None:
+    working = make_instance("mail", up_at=NOW)
+    facts = make_facts("mail:2", working, running_at=None, status=Status.UPDATING)
+    assert plan_actions(facts) == []
+
+
+def test_ended_instance_does_not_resume_on_a_machine_that_its_ensemble_node_has_left() -> None:
+    ended = make_instance("db", status=AllocationStatus.COMPLETED, desired_attempt=2)
+    lost = make_instance(
+        "web", machine=THERE, round=2, desired=Desired.RETIRE, status=AllocationStatus.FAILED
+    )
+    assert plan_actions(make_facts("db:1 web:1", ended, lost, round=2))[0] == "retire shop.db"
+
+
+def test_next_replica_waits_until_an_abandoned_successor_has_stopped() -> None:
+    def plan_beside(status: AllocationStatus) -> list[str]:
+        abandoned = make_instance("api-1", "2", round=2, current=False, desired=Desired.RETIRE, status=status)
+        stopped = make_instance("api-1", desired=Desired.STOP, status=AllocationStatus.TERMINATED)
+        successor = make_successor("api-2", round=2, prepared=True)
+        instances = (stopped, abandoned, make_instance("api-2", up_at=NOW), successor)
+        return plan_actions(make_update_facts("api-1:2 api-2:2", *instances))
+
+    assert "try pool.api-2" not in plan_beside(AllocationStatus.RUNNING)
+    assert "try pool.api-2" in plan_beside(AllocationStatus.TERMINATED)

@@ -8,13 +8,8 @@ from deployments.engine.rules.phases import Phase
 from deployments.engine.subjects import Instance
 from deployments.rules.states import AllocationStatus, Desired, UpdateState
 from deployments.spec.ensemble.model import CONTINUE
-from tests.unit.deployments.engine.any_order.network import REPLICAS, Step
-from tests.unit.deployments.engine.any_order.rules import (
-    get_step_time,
-    get_target_facts,
-    has_cause,
-    list_stopped,
-)
+from tests.simulation.search.shop import REPLICAS
+from tests.simulation.search.steps import Step, get_target_facts, has_cause, list_stopped
 
 
 def a_start_first_service_keeps_serving(step: Step) -> None:
@@ -48,7 +43,7 @@ def replicas_respect_parallelism(step: Step) -> None:
     if not (begun := begun & set(REPLICAS)) or len({instance.machine.id for instance in replicas}) > 1:
         return
     policy = facts.resolve_update_policy(min(begun))
-    rested_before = get_step_time(step) - timedelta(seconds=policy.delay_s)
+    rested_before = step.now - timedelta(seconds=policy.delay_s)
     tried = (
         instance for instance in facts.on_trial if instance in replicas and instance.desired is Desired.RUN
     )
