@@ -25,6 +25,14 @@ SERVER = "mkdir /tmp/www; hostname >/tmp/www/index.html; exec httpd -f -p 8000 -
 COUNTER = 'trap exit TERM; n=0; while :; do n=$((n + 1)); echo "line $n"; sleep 0.2; done'
 
 
+@pytest.fixture(scope="module", autouse=True)
+def laptop_with_volumes(homes: Homes) -> Iterator[None]:
+    """Only a machine that is offered stores volumes."""
+    homes.laptop.site.cli("machines", "onboard")
+    yield
+    homes.laptop.site.cli("machines", "offboard", "--yes")
+
+
 @pytest.fixture
 def laptop(homes: Homes) -> Iterator[BedSite]:
     """The test runs on the laptop's machine."""
