@@ -4,7 +4,6 @@ import io
 import json
 import os
 import tarfile
-import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -16,6 +15,7 @@ from tests.integration.docker_rig import Rig
 from tests.integration.docker_rig import rig as rig  # noqa: PLC0414 - a fixture
 from tests.integration.process_site import process_bench
 from tests.support.require import require
+from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from workers.executors.docker import browse
 from workers.executors.docker.browse import SidecarTerminal
@@ -51,10 +51,7 @@ def work(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Ite
         def run(act: str, *words: str, data: bytes = b"") -> tuple[dict[str, Any], bytes]:
             return worked(begin(ExecCommand(files=act, argv=words)), data)
 
-        until = time.monotonic() + 30
-        while "error" in run("look", "/tmp/ready", "0", "0")[0]:
-            assert time.monotonic() < until
-            time.sleep(0.1)
+        wait_for(lambda: "error" not in run("look", "/tmp/ready", "0", "0")[0], what="the files")
         return run
 
     if request.param == "bwrap":
@@ -99,7 +96,7 @@ def test_files_are_listed_copied_and_changed_without_tools_in_the_container(work
     assert work("read", "/etc/hostname", "0", "0")[1].strip().decode() != os.uname().nodename
 
 
-@pytest.mark.parametrize("is_root", [True, False])
+@pytest.mark.parametrize("is_root", rotate([True, False], 1, others=pytest.mark.soak))
 def test_scan_distinguishes_a_saved_file_from_one_being_written(
     rig: Rig, monkeypatch: pytest.MonkeyPatch, is_root: bool
 ) -> None:

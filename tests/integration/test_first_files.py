@@ -4,7 +4,7 @@ import io
 import itertools
 import os
 import tarfile
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -15,9 +15,11 @@ from deployments.spec.formats.entries import FILE, BundleEntry
 from dmsweb.client.files.scan import scan_into_bundle
 from node.workers.stopping import Interrupted
 from tests.integration.docker_rig import Rig
+from tests.support.rotation import rotate
+from workers.executors.docker import host_files
 from workers.executors.docker.host_files import HELPER_COST_BYTES, HostPath
 from workers.executors.docker.starting import volumes
-from workers.executors.order import LARGE_FILE_BYTES, Mount
+from workers.executors.order import Mount
 from workers.storage.files.copied_uploads import CopiedUpload, find_uploaded_files
 from workers.storage.files.store import BundleStore
 from workers.storage.volume.folders import prepare_volume_mounts
@@ -45,7 +47,7 @@ def test_partly_filled_volume_is_filled_again(rig: Rig, monkeypatch: pytest.Monk
     assert not volume()[0].new
 
 
-@pytest.mark.parametrize("kind", ["named", "subpath", "unnamed"])
+@pytest.mark.parametrize("kind", rotate(["named", "subpath", "unnamed"], 1, others=pytest.mark.soak))
 def test_upload_fills_a_nested_volume_only_while_it_is_new(rig: Rig, tmp_path: Path, kind: str) -> None:
     (tmp_path / "project" / "out").mkdir(parents=True)
     for name in ("out/checkpoint", "output"):
@@ -73,36 +75,31 @@ def test_upload_fills_a_nested_volume_only_while_it_is_new(rig: Rig, tmp_path: P
     assert [train(), train()] == [["2", "2"], ["90", "2"]]
 
 
-@pytest.mark.parametrize(
-    ("script", "path", "expected"),
-    [
-        pytest.param("cd /bin", "/bin", {"bin/large", "bin/sh"}, id="folder of the image"),
-        pytest.param("cd /data", "/data", {"data/large"}, id="mount"),
-        pytest.param("mkdir /a; cd /a; ln -s /a /b", "/b/large", {"large"}, id="link"),
-        pytest.param("cd /mnt; touch in/inner", "/mnt", {"mnt/large", "mnt/in/inner"}, id="mount inside"),
-    ],
-)
-def test_archive_with_a_large_file_has_what_the_container_saw(
-    rig: Rig, script: str, path: str, expected: set[str]
-) -> None:
+def test_archives_with_large_files_have_what_the_container_saw(rig: Rig, monkeypatch) -> None:
+    monkeypatch.setattr(host_files, "LARGE_FILE_BYTES", 1 << 20)
     volumes = [
         {"src": name, "mount_destination": place} for name, place in (("a", "/data"), ("b", "/mnt/in"))
     ]
     mounts = prepare_volume_mounts(volumes, home=rig.home, owner_did="did:key:owner", allowances=())
-    ended, _ = rig.run("sh", "-c", f"{script}; head -c {LARGE_FILE_BYTES} /dev/zero > large", mounts=mounts)
-    _, chunks = rig.docker.open_archive(ended.execution_id, path)
-    with tarfile.open(fileobj=io.BytesIO(b"".join(chunks))) as archive:
-        assert expected <= set(archive.getnames())
+    script = f"""mkdir -p /a /work/out; ln -s /a /b; touch /mnt/in/inner /work/log
+        for folder in /bin /data /a /mnt /work/out; do head -c {1 << 20} /dev/zero > $folder/large; done"""
+    execution_id = rig.run("sh", "-c", script, mounts=mounts)[0].execution_id
 
+    def list_names(chunks: Iterable[bytes]) -> set[str]:
+        with tarfile.open(fileobj=io.BytesIO(b"".join(chunks))) as archive:
+            return set(archive.getnames())
 
-def test_changes_are_read_without_the_large_results_beside_them(rig: Rig) -> None:
-    script = f"mkdir -p /work/out; echo > /work/log; head -c {LARGE_FILE_BYTES} /dev/zero > /work/out/large"
-    ended, _ = rig.run("sh", "-c", script)
-    if not HostPath.find(rig.docker._engine, rig.docker._require_container(ended.execution_id), "/work"):
-        pytest.skip("the site cannot open the files of a container")
-    _, chunks, _ = rig.docker.open_changes(ended.execution_id, "/work", lambda path: path == b"out")
-    with tarfile.open(fileobj=io.BytesIO(b"".join(chunks))) as archive:
-        assert archive.getnames() == ["work", "work/log"]
+    for path, expected in (
+        ("/bin", {"bin/large", "bin/sh"}),
+        ("/data", {"data/large"}),
+        ("/b/large", {"large"}),
+        ("/mnt", {"mnt/large", "mnt/in/inner"}),
+    ):
+        assert expected <= list_names(rig.docker.open_archive(execution_id, path)[1]), path
+    # Only a site that can open the container's files is able to skip a folder.
+    if HostPath.find(rig.docker._engine, rig.docker._require_container(execution_id), "/work"):
+        _, chunks, _ = rig.docker.open_changes(execution_id, "/work", lambda path: path == b"out")
+        assert list_names(chunks) == {"work", "work/log"}
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="gives a file to another user")

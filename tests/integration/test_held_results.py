@@ -66,6 +66,7 @@ def stays(row: Allocation) -> bool:
     return get_allocation_executor(row).inspect(row.execution_id).state is not ExecutionState.GONE
 
 
+@pytest.mark.ci
 @pytest.mark.usefixtures("tight")
 def test_oversized_results_can_be_copied_until_the_machine_is_offboarded(
     node: Node, executor: str, monkeypatch

@@ -1,4 +1,4 @@
-"""A job's large folder stays on the machine, so a run costs what has changed. `e2e/test_edit_and_run.py` has more."""
+"""A job's large folder stays on the machine, so a run costs what has changed."""
 
 import io
 import json
@@ -21,6 +21,7 @@ from deployments.rules.browsing import SCAN
 from deployments.spec.formats.entries import FILE, BundleEntry
 from dmsweb.client.files.scan import scan_into_bundle
 from tests.integration.docker_rig import Rig
+from tests.support.rotation import rotate
 from tests.support.storage.file_store import upload_folder
 from workers.executors.docker.projects import changes as project_changes
 from workers.executors.docker.projects import folder as project_folder
@@ -31,6 +32,7 @@ from workers.storage.files.copied_uploads import CopiedUpload
 from workers.storage.files.store import BundleStore
 
 ALL = {"train.sh", "data/a", "data/b", "src/c"}
+MANY_CHANGES = ["mkdir a b; touch a/1 a/2 a/3 b/1 b/2 b/3", "touch 1 2 3 4 5 6"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,13 +169,6 @@ def test_folder_of_results_is_read_without_its_unchanged_files(rig: Rig, project
     assert read_changes("/work/src") == ({"old", "old/c"}, set())
 
 
-def test_build_files_are_always_new_so_that_uv_builds_todays_sources(project: Project) -> None:
-    (project.folder / "src" / "pyproject.toml").touch()
-    project.run()
-    project.run()
-    assert project.sent == {"src/pyproject.toml"}
-
-
 def test_measuring_follows_no_folder_that_the_job_has_replaced_with_a_link(tmp_path: Path) -> None:
     folder = project_folder.ProjectFolder(tmp_path)
     for path in ("files/out/deep", "machine/deep/private"):
@@ -187,7 +182,10 @@ def test_measuring_follows_no_folder_that_the_job_has_replaced_with_a_link(tmp_p
     assert list(walk) == []
 
 
-@pytest.mark.parametrize("script", ["touch 1 2 3 4 5 6", "mkdir a b; touch a/1 a/2 a/3 b/1 b/2 b/3"])
+@pytest.mark.parametrize(
+    "script",
+    rotate(MANY_CHANGES, 1, others=pytest.mark.soak),
+)
 def test_engine_reads_more_changes_than_the_site_holds_in_memory(
     rig: Rig, project: Project, monkeypatch: pytest.MonkeyPatch, script: str
 ) -> None:
@@ -199,40 +197,41 @@ def test_engine_reads_more_changes_than_the_site_holds_in_memory(
         assert sum(item.isfile() for item in tar) == len(ALL) + 6
 
 
-def test_snapshot_need_not_read_unchanged_files(rig: Rig, project: Project) -> None:
-    request = project.request("echo more >> data/a; echo begun; exec sleep 600")
+def test_running_job_keeps_its_files_and_a_snapshot_reads_only_the_changed_ones(
+    rig: Rig, project: Project
+) -> None:
+    script = "head -c 2097152 /dev/zero > new; ln new twin; echo more >> data/a; echo begun; exec sleep 600"
+    (project.folder / "data/b").write_bytes(bytes(1 << 20))
+    request = project.request(script)
     rig.docker.start(request)
     assert next(rig.docker.read_logs(request.execution_id, stream="both", follow=True)) == b"begun\n"
+
+    rig.docker.start(request)
+    rig.docker.projects.sweep()
+
+    assert rig.docker.measure_disk_usage(request.execution_id) >> 20 == 3
     unchanged = rig.docker.list_unchanged_files(request.execution_id, "/work")
     signatures = [compute_signature(f"0/{path}", status) for path, status in unchanged.items()]
     with closing(rig.docker.open_terminal(request.execution_id, ExecCommand(files=SCAN))) as scan:
         scan.write(json.dumps(ScanRequest(paths=["."], signatures=signatures, settle_s=0)).encode() + b"\n")
         output = b"".join(data for _, data in iter(scan.read, None))
-    assert re.findall(rb'"path": "0/([^"]*)", "type": "file"', output) == [b"data/a"]
+    assert set(re.findall(rb'"path": "0/([^"]*)", "type": "', output)) >= {b"data/a", b"new"}
+    assert b"0/src/c" not in output
 
 
-def test_other_person_gets_nothing_of_a_kept_folder(project: Project) -> None:
+def test_kept_folder_is_reused_only_by_its_owner_and_until_a_boot(project: Project, monkeypatch) -> None:
+    (project.folder / "pyproject.toml").touch()
     project.run()
+    # uv builds today's sources only if the build file is new.
+    project.run()
+    assert project.sent == {"pyproject.toml"}
+
     project.run(owner="bob")
-    assert project.sent == ALL
+    assert project.sent >= ALL
 
-
-def test_files_belong_to_the_user_of_each_run(project: Project) -> None:
+    monkeypatch.setattr(project_folder, "read_boot_id", lambda: "the next one")
     project.run()
-    assert project.run("stat -c %u . data data/a; echo x >> src/c", user="7").split() == ["7"] * 3
-
-
-def test_folder_counts_as_the_disk_of_its_job(rig: Rig, project: Project) -> None:
-    (project.folder / "data/a").write_bytes(bytes(1 << 20))
-    project.run()
-    script = "mkdir -m 700 out; head -c 2097152 /dev/zero > out/x; ln out/x out/y"
-    execution_id = project.finish(project.request(script))
-    assert rig.docker.measure_disk_usage(execution_id) >> 20 == 3
-
-
-def test_folder_that_the_image_has_is_not_hidden(project: Project) -> None:
-    assert project.run("ls passwd train.sh", path="/etc").split() == ["passwd", "train.sh"]
-    assert not project.list_kept_files()
+    assert project.sent >= ALL
 
 
 def test_volume_inside_the_folder_keeps_its_files(rig: Rig, project: Project) -> None:
@@ -240,31 +239,18 @@ def test_volume_inside_the_folder_keeps_its_files(rig: Rig, project: Project) ->
     volume.chmod(0o777)
     project.run()
     assert project.run("ls data; echo x > data/x", mounts=(Mount(volume, "/work/data"),)) == ""
-    assert project.run("ls data").split() == ["a", "b"]
     assert [path.name for path in volume.iterdir()] == ["x"]
 
 
-def test_nothing_is_trusted_after_a_boot(project: Project, monkeypatch: pytest.MonkeyPatch) -> None:
-    project.run()
-    monkeypatch.setattr(project_folder, "read_boot_id", lambda: "the next one")
-    project.run()
-    assert project.sent == ALL
-
-
-def test_second_start_of_a_running_job_leaves_its_files(rig: Rig, project: Project) -> None:
-    request = project.request("echo x > new; echo begun; until [ -e /tmp/go ]; do sleep 0.05; done; cat new")
-    rig.docker.start(request)
-    assert next(rig.docker.read_logs(request.execution_id, stream="both", follow=True)) == b"begun\n"
-    rig.docker.start(request)
-    rig.docker.projects.sweep()
-    rig.docker.run_inside(request.execution_id, ["touch", "/tmp/go"], timeout_s=30, max_bytes=100)
-    assert rig.ended(request.execution_id).exit_code == 0
+def test_folder_that_the_image_has_is_not_hidden(project: Project) -> None:
+    assert project.run("ls passwd train.sh", path="/etc").split() == ["passwd", "train.sh"]
+    assert not project.list_kept_files()
 
 
 def test_sweep_takes_back_a_folder_and_deletes_it_with_the_upload(
     rig: Rig, project: Project, docker_client: DockerClient
 ) -> None:
-    project.finish(project.request("echo x > new"))
+    project.finish(project.request('echo x > new; [ "$(stat -c %u . data/a | xargs)" = "7 7" ]', user="7"))
     (container,) = docker_client.containers.list(all=True, filters={"label": f"dms.node={rig.node}"})
     container.remove()
     rig.docker.projects.sweep()

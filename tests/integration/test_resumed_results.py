@@ -1,53 +1,42 @@
-"""The next attempt of a job finds the results of the last one in its container."""
+"""The next attempt of a job finds the results of the last one in its container.
 
-import importlib
+`simulation/test_resumed_jobs.py` has the cases that need no real file system of a container.
+"""
+
 import os
-import shutil
 from functools import partial
-from types import SimpleNamespace
 
 import pytest
-from django.apps import apps
-from django.db import connection
 from django.utils import timezone
 from docker import APIClient
 
-from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
-from deployments.engine.desired_state import start_ended_deployment
-from deployments.models import Allocation, ResultsVersion
 from deployments.operations.change.services import apply_version_change, build_version_change
 from deployments.spec.ensemble.parse import parse_ensemble_document
 from node.machine.rules.engines import EngineTraits
-from tests.support import archives, runner
-from tests.support.archives import make_archive
+from tests.support import archives
 from tests.support.deployments import factories
 from tests.support.executors.each_executor import executor, node
 from tests.support.executors.waiting import wait_until
 from tests.support.results import read_files
 from tests.support.resumed_jobs import (
-    TRAIN,
     build_job,
-    limit_results,
-    list_copied_files,
     read_output,
     run_attempt,
     start,
 )
+from tests.support.rotation import rotate
 from workers.executors.docker import archive, host_files
 from workers.remote.results import AllocationResults
 from workers.storage.files import inputs
-from workers.storage.files.fetcher import BundleFetcher
-from workers.storage.results import restoring, retention
-from workers.storage.results.checkpoints import choose_checkpoint
-from workers.storage.results.store import ResultsStore
-from workers.streams.log.storage import RESULTS_ARCHIVE, get_attempt_folder
-from workers.tasks.removal import discard_results
+from workers.storage.results import restoring
+from workers.streams.log.storage import get_attempt_folder
 
 __all__ = ["executor", "node"]
 MIB = 1 << 20
+# The number of files from which on an upload stays on the machine as a kept folder.
+COPIED, KEPT = inputs.KEPT_MIN_ENTRIES, 0
 pytestmark = [
-    pytest.mark.ci,
     pytest.mark.django_db(transaction=True),
     pytest.mark.parametrize("executor", ["docker"], indirect=True),
     pytest.mark.usefixtures("executor"),
@@ -63,92 +52,8 @@ def apply(deployment, tree, *, resume):
     return run_attempt(deployment)
 
 
-@pytest.fixture
-def failed(node):
-    owner = factories.make_owner()
-    deployment = factories.submit_ensemble(node, owner, build_job(owner))
-    assert read_output(run_attempt(deployment)) == "found uploaded"
-    return deployment
-
-
-def test_restored_results_replace_the_upload_and_those_of_crashes_stay_until_fetched(failed, monkeypatch):
-    freed = []
-    monkeypatch.setattr(
-        retention, "enqueue_on_commit", lambda task, *arguments, queue: freed.append(arguments)
-    )
-    assert read_output(start(failed, resume=True)) == "found epoch0"
-    ResultsVersion.objects.filter(attempt=1).update(fetched_at=timezone.now())
-    job = start(failed, resume=True)
-    assert read_output(job) == "found epoch0 epoch1"
-    assert [version.attempt for version in job.results_versions.all()] == [3, 2]
-    assert len(ResultsStore.for_job(job).list_bundle_digests()) == 4  # the end has not waited for that
-    discard_results(*freed.pop())
-    assert len(ResultsStore.for_job(job).list_bundle_digests()) == 3  # with the upload
-
-
-def test_job_of_release_0_5_continues_after_the_upgrade(failed):
-    failed.instances.update(resume=None)
-    for event in failed.events.filter(kind="results"):
-        del event.data["attempt"], event.data["paths"]
-        event.save()
-    job = failed.allocations.get()
-    job.results_versions.all().delete()
-    (get_attempt_folder(job, 1) / RESULTS_ARCHIVE).write_bytes(
-        make_archive("work/out/", "work/out/epoch0=").read()
-    )
-    for name in ("0072_fill_resume", "0082_versions_from_events"):
-        for operation in importlib.import_module(f"deployments.migrations.{name}").Migration.operations:
-            operation.code(apps, SimpleNamespace(connection=connection))
-    assert read_output(start(failed, resume=True)) == "found epoch0"
-
-
-def test_start_without_results_begins_anew_and_keeps_the_earlier_ones(failed):
-    job = start(failed, resume=False)
-    assert read_output(job) == "found uploaded" and AllocationResults().open(job, 1)
-
-
-def test_new_version_gets_the_results_by_path_and_passes_them_on_if_it_cannot_start(failed):
-    broken = build_job(failed.owner)
-    broken["allocations"]["one"]["execution"]["user"] = "nobody-has-this-name"
-    assert apply(failed, broken, resume=True).reason == "start_failed"
-    job = apply(failed, build_job(failed.owner, results=["logs", "out"]), resume=None)
-    assert read_output(job) == "found epoch0"
-
-
-def test_checkpoint_restores_the_results_by_path(failed, node):
-    digest, note = choose_checkpoint(failed.allocations.get())
-    elsewhere = factories.submit_ensemble(
-        node, failed.owner, build_job(failed.owner, results=["logs", "out"])
-    )
-    deployment_advance(elsewhere.pk)
-    elsewhere.instances.update(checkpoint=digest)
-    assert (read_output(run_attempt(elsewhere)), note) == ("found epoch0", None)
-
-
-def test_job_whose_results_were_deleted_fails_instead_of_starting_from_zero(failed):
-    job = failed.allocations.get()
-    shutil.rmtree(ResultsStore.for_job(job).get_bundle_folder(job.results_versions.get().digest))
-    assert start(failed, resume=True).reason == "results_incomplete"
-    assert read_output(start(failed, resume=False)) == "found uploaded"
-
-
-def test_start_is_refused_while_only_the_container_has_all_results(node, monkeypatch):
-    limit_results(monkeypatch)
-    owner = factories.make_owner()
-    deployment = factories.submit_ensemble(
-        node, owner, build_job(owner, "head -c 2000000 /dev/zero > out/large; exit 1")
-    )
-    run_attempt(deployment)
-    with pytest.raises(Refusal, match="a start deletes the results"):
-        start(deployment, resume=False)
-    with pytest.raises(Refusal, match="are incomplete: 1 file of /work/out is missing"):
-        start(deployment, resume=True, force=True)
-    held = Allocation.objects.get()
-    assert apply(deployment, build_job(owner), resume=False).pk != held.pk
-    assert list_copied_files(held)[0]["out/large"] == 2_000_000
-
-
-@pytest.mark.parametrize("kept_min_entries", [inputs.KEPT_MIN_ENTRIES, 0], ids=["copied", "kept"])
+@pytest.mark.ci
+@pytest.mark.parametrize("kept_min_entries", rotate([COPIED, KEPT], 1, others=pytest.mark.soak))
 def test_changes_are_kept_and_corrected_uploads_replace_them(node, monkeypatch, kept_min_entries):
     monkeypatch.setattr(inputs, "KEPT_MIN_ENTRIES", kept_min_entries)
     script = """cat config notes outputs/model 2>/dev/null; echo job >> config; echo job >> notes
@@ -173,8 +78,10 @@ def test_changes_are_kept_and_corrected_uploads_replace_them(node, monkeypatch, 
     ]
 
 
-@pytest.mark.parametrize("results", [(), ["data"]], ids=["changes", "named"])
-@pytest.mark.parametrize("kept_min_entries", [inputs.KEPT_MIN_ENTRIES, 0], ids=["copied", "kept"])
+@pytest.mark.parametrize(
+    ("kept_min_entries", "results"),
+    rotate([(KEPT, ()), (COPIED, ()), (COPIED, ["data"]), (KEPT, ["data"])], 2, others=pytest.mark.soak),
+)
 def test_deletions_of_the_job_and_of_its_owner_both_hold(node, monkeypatch, kept_min_entries, results):
     monkeypatch.setattr(inputs, "KEPT_MIN_ENTRIES", kept_min_entries)
     script = """echo $(find data old -type f | sort); [ -e data/kept ] && { touch data/bad; exit 1; }
@@ -211,7 +118,7 @@ def test_deleted_file_that_is_written_again_with_the_same_content_is_back(node, 
     assert read_output(apply(deployment, build(), resume=True)) == "work"
 
 
-@pytest.mark.parametrize("results", [(), ["out"]], ids=["changes", "named"])
+@pytest.mark.parametrize("results", rotate([[], ["out"]], 1, others=pytest.mark.soak))
 def test_checkpoint_that_comes_with_the_upload_is_copied_once_and_stays_a_result(node, monkeypatch, results):
     monkeypatch.setattr(inputs, "KEPT_MIN_ENTRIES", 0)
     monkeypatch.setattr(restoring, "LARGE_FILE_BYTES", len("weights\n"))
@@ -228,10 +135,14 @@ def test_checkpoint_that_comes_with_the_upload_is_copied_once_and_stays_a_result
 
 @pytest.mark.parametrize(
     ("before", "after"),
-    [
-        ({"results": ["out"], "keep_changes": "/work"}, {"results": [], "keep_changes": "/work"}),
-        ({"results": ["."]}, {"results": ["/work/"]}),
-    ],
+    rotate(
+        [
+            ({"results": ["out"], "keep_changes": "/work"}, {"results": [], "keep_changes": "/work"}),
+            ({"results": ["."]}, {"results": ["/work/"]}),
+        ],
+        1,
+        others=pytest.mark.soak,
+    ),
 )
 def test_results_are_restored_by_their_place_under_the_new_code(node, before, after):
     script = "cat code out/model best 2>/dev/null; echo weights > out/model; ln -f out/model best; exit 1"
@@ -244,15 +155,6 @@ def test_results_are_restored_by_their_place_under_the_new_code(node, before, af
         patch.setattr(archives, "TIME", archives.TIME + 1)
         fixed = build_job(owner, script, files=["code=new "], **after)
     assert read_output(apply(deployment, fixed, resume=True)).split() == ["new", "weights", "weights"]
-
-
-def test_large_download_beside_whole_results_does_not_stop_a_job_from_continuing(node, monkeypatch):
-    limit_results(monkeypatch)
-    owner = factories.make_owner()
-    job = build_job(owner, f"head -c 2000000 /dev/zero > data; {TRAIN}", keep_changes="/work")
-    deployment = factories.submit_ensemble(node, owner, job)
-    assert "1 file of /work is missing" in run_attempt(deployment).results_versions.get().record.left_out[0]
-    assert read_output(start(deployment, resume=True)) == "found epoch0"
 
 
 def test_restored_checkpoints_keep_their_order_by_change_time(node):
@@ -295,7 +197,8 @@ def engine_bytes(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("is_direct", "file_count"), [(True, 0), (True, inputs.KEPT_MIN_ENTRIES), (False, 0)]
+    ("is_direct", "file_count"),
+    [(True, inputs.KEPT_MIN_ENTRIES), pytest.param(True, 0, marks=pytest.mark.soak), (False, 0)],
 )
 def test_large_results_return_unchanged_with_and_without_the_engine(
     node, docker_client, engine_bytes, monkeypatch, is_direct, file_count
@@ -323,25 +226,3 @@ def test_large_results_return_unchanged_with_and_without_the_engine(
     oldest, middle, newest = (get_attempt_folder(job, job.attempt) / "stderr.log").read_text().splitlines()
     assert oldest < middle < newest
     assert (sum(engine_bytes) < MIB) == is_direct
-
-
-def test_damaged_chunks_of_results_are_fetched_again_at_the_next_try(node, monkeypatch):
-    owner = factories.make_owner()
-    script = f"[ -f out/model ] || head -c {2 * MIB} /dev/urandom > out/model; md5sum out/model; exit 1"
-    deployment = factories.submit_ensemble(node, owner, build_job(owner, script))
-    job = run_attempt(deployment)
-    before, store = read_output(job), ResultsStore.for_job(job)
-    [model] = (entry for entry in store.read_entries(job.results_versions.get().digest) if entry.size > MIB)
-    originals = {chunk: store.read(chunk) for chunk in model.chunks}
-    for chunk in model.chunks[1:]:
-        store._get_chunk_path(chunk).write_bytes(bytes(len(originals[chunk])))
-    monkeypatch.setattr(inputs, "is_handed_over", lambda version: True)
-    monkeypatch.setattr(inputs, "find_chunk_source", lambda allocation: object())
-    monkeypatch.setattr(BundleFetcher, "fetch_missing", lambda *_: store.write_chunks(originals))
-
-    start_ended_deployment(deployment.pk, actor="", name="owner", now=timezone.now(), resume=True)
-    deployment_advance(deployment.pk)
-    runner.start_allocation(job.pk)
-
-    assert "missing or damaged" in deployment.allocations.get().progress
-    assert read_output(run_attempt(deployment)) == before

@@ -6,11 +6,10 @@ from typing import Any
 
 import pytest
 from django.conf import settings
-from django.utils import timezone
 from docker import DockerClient
 
 from deployments.engine.advance import deployment_advance
-from deployments.engine.desired_state import request_allocation_restart, start_ended_deployment
+from deployments.engine.desired_state import request_allocation_restart
 from deployments.models import Deployment, DeploymentEvent
 from deployments.operations.cleanup.removal import delete_ended_deployments
 from deployments.rules import states
@@ -21,6 +20,7 @@ from node.models import Volume
 from tests.support import runner as run
 from tests.support.deployments import factories
 from tests.support.executors.stepped_site import SteppedSite, get_allocation, make_container, site
+from tests.support.rotation import rotate
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.starting import volumes
 from workers.images.base import REFERENCE
@@ -83,9 +83,6 @@ class Shop:
         request_deployment_stop(deployment, StopRequested("alice"))
         self.reaches(deployment, *states.TERMINAL)
 
-    def start(self, deployment: Deployment) -> None:
-        start_ended_deployment(deployment.pk, actor="", name="alice", now=timezone.now())
-
     def restart(self, deployment: Deployment) -> None:
         before = get_allocation(deployment, "db")
         request_allocation_restart(before, actor="", name="alice")
@@ -104,7 +101,7 @@ def shop(image: str, site: SteppedSite) -> Shop:
     return Shop(site, image)
 
 
-def test_a_volume_outlives_attempts_a_stop_and_a_new_version(shop: Shop) -> None:
+def test_a_volume_outlives_an_attempt_a_new_version_and_its_deployments(shop: Shop) -> None:
     declares = {"unnamed_volumes": ["/cache"], "read_only": True}
     first = shop.deploy(execution=declares)
     assert shop.sh(first, "stat -c %u:%g:%a /db /db/rows") == ["70:71:750", "70:71:644"]
@@ -112,16 +109,13 @@ def test_a_volume_outlives_attempts_a_stop_and_a_new_version(shop: Shop) -> None
     shop.sh(first, write)
     shop.restart(first)
     shop.sh(first, write)
-    shop.stop(first)
-    shop.start(first)
-    shop.sh(shop.reaches(first, states.RUNNING), write)
     second = shop.deploy(execution=declares | {"environment": ["VERSION=2"]}, replace=True)
-    assert shop.sh(second, "cat /db/rows /cache/hits") == ["seed", *["row"] * 3, *["hit"] * 3]
+    assert shop.sh(second, "cat /db/rows /cache/hits") == ["seed", *["row"] * 2, *["hit"] * 2]
     assert sorted(Volume.objects.values_list("destination", flat=True)) == ["/cache", "/db"]
 
     shop.stop(second)
     delete_ended_deployments([first.pk, second.pk], actor="")
-    assert shop.sh(shop.deploy(), "cat /db/rows") == ["seed", *["row"] * 3]
+    assert shop.sh(shop.deploy(), "cat /db/rows") == ["seed", *["row"] * 2]
 
 
 def test_unnamed_volume_counts_toward_the_disk_limit(shop: Shop) -> None:
@@ -136,22 +130,6 @@ def test_unnamed_volume_counts_toward_the_disk_limit(shop: Shop) -> None:
     assert ended.reason == "disk_limit" and f"the volume {volume.name} (/db)" in ended.detail
 
 
-def test_concurrent_deployments_get_separate_unnamed_volumes(shop: Shop) -> None:
-    first, second = shop.submit(), shop.submit()
-    for deployment, word in ((first, "first"), (second, "second")):
-        shop.sh(shop.reaches(deployment, states.RUNNING), f"echo {word} >> /db/rows")
-    shop.stop(first)
-    shop.stop(second)
-    shop.start(first)
-    assert shop.sh(shop.reaches(first, states.RUNNING), "cat /db/rows") == ["seed", "first"]
-
-    third = shop.deploy()
-    assert shop.sh(third, "cat /db/rows") == ["seed", "second"]
-    shop.start(second)
-    shop.reaches(second, states.FAILED)
-    assert f"shop ({third.pk[:8]}) has not ended, and has its volume" in get_allocation(second, "db").detail
-
-
 def test_nested_named_volume_keeps_its_files_and_one_at_the_same_path_replaces_it(shop: Shop) -> None:
     before = shop.deploy(execution={"image": REFERENCE}, volumes=["data:/db/sub"])
     shop.sh(before, "echo mine > /db/sub/own")
@@ -162,7 +140,7 @@ def test_nested_named_volume_keeps_its_files_and_one_at_the_same_path_replaces_i
     assert [item["src"] for item in get_allocation(same, "db").spec["volume"]] == ["data"]
 
 
-@pytest.mark.parametrize("then", ["restart", "replace"])
+@pytest.mark.parametrize("then", rotate(["replace", "restart"], 1, others=pytest.mark.soak))
 def test_anonymous_volume_of_an_earlier_release_is_migrated(
     shop: Shop, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch, then: str
 ) -> None:

@@ -1,4 +1,7 @@
-"""A dump replaces the site's tables in PostgreSQL, whichever release has created them."""
+"""A dump replaces the site's tables in PostgreSQL, whichever release has created them.
+
+The tests run in order, on one database.
+"""
 
 import os
 import subprocess
@@ -9,6 +12,7 @@ import pytest
 
 from dmsweb.backup.databases import DUMP
 from tests.support.require import require
+from tests.support.rotation import rotate
 from tests.support.site import running_site
 
 CALL = """
@@ -28,26 +32,31 @@ else:
 SAVED_ROWS = 100_000
 
 
-@pytest.fixture
-def call(postgres_spare_url, tmp_path):
+@pytest.fixture(scope="module")
+def folder(tmp_path_factory):
+    return tmp_path_factory.mktemp("dump")
+
+
+@pytest.fixture(scope="module")
+def call(postgres_url, folder):
     require("pg_dump")
     environment = os.environ | {
-        "DATABASE_URL": postgres_spare_url,
+        "DATABASE_URL": postgres_url,
         "DJANGO_SETTINGS_MODULE": "dmsweb.settings",
-        "DMS_HOME": str(tmp_path / "home"),
+        "DMS_HOME": str(folder / "home"),
     }
 
     def call_function(name):
-        command = [sys.executable, "-c", CALL, name, tmp_path]
+        command = [sys.executable, "-c", CALL, name, folder]
         return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
 
     return call_function
 
 
-@pytest.fixture
-def database(postgres_spare_url, call):
+@pytest.fixture(scope="module")
+def database(postgres_url, call):
     """A database that has got a row, a table of a later release and another program's table since its dump."""
-    with psycopg.connect(postgres_spare_url, autocommit=True) as connection:
+    with psycopg.connect(postgres_url, autocommit=True) as connection:
         connection.execute("CREATE TABLE node_saved (id int PRIMARY KEY)")
         connection.execute("INSERT INTO node_saved SELECT generate_series(1, %s)", [SAVED_ROWS])
         connection.execute("CREATE TABLE cooks (id int PRIMARY KEY)")
@@ -68,46 +77,42 @@ def count_rows(database):
     return database.execute("SELECT count(*) FROM node_saved").fetchone()[0]
 
 
-def test_a_dump_replaces_the_tables_of_a_later_release_and_keeps_those_of_others(database, call):
-    tables = list_tables(database)
-    assert call("load").stderr == ""
-    assert list_tables(database) == tables - {"node_later"}
-    assert count_rows(database) == SAVED_ROWS
+@pytest.mark.parametrize("length", rotate([-100_000, 0], 1, others=pytest.mark.soak))
+def test_a_truncated_dump_changes_nothing(database, call, folder, length):
+    whole, tables = (folder / DUMP).read_bytes(), list_tables(database)
+    (folder / DUMP).write_bytes(whole[:length])
+    errors = call("load").stderr
+    (folder / DUMP).write_bytes(whole)
 
-
-@pytest.mark.parametrize("length", [0, -100_000])
-def test_a_truncated_dump_changes_nothing(database, call, tmp_path, length):
-    dump, tables = tmp_path / DUMP, list_tables(database)
-    dump.write_bytes(dump.read_bytes()[:length])
-    assert "pg_restore failed" in call("load").stderr
-    assert list_tables(database) == tables
-    assert count_rows(database) == SAVED_ROWS + 1
+    assert "pg_restore failed" in errors
+    assert (list_tables(database), count_rows(database)) == (tables, SAVED_ROWS + 1)
 
 
 def test_a_failed_statement_brings_the_dropped_tables_back(database, call):
-    database.execute("ALTER TABLE recipes ADD cook_id int REFERENCES cooks")
     tables = list_tables(database)
-    assert "cannot drop constraint cooks_pkey" in call("load").stderr
-    assert list_tables(database) == tables
-    assert count_rows(database) == SAVED_ROWS + 1
+    database.execute("ALTER TABLE recipes ADD cook_id int REFERENCES cooks")
+    errors = call("load").stderr
+    database.execute("ALTER TABLE recipes DROP cook_id")
+
+    assert "cannot drop constraint cooks_pkey" in errors
+    assert (list_tables(database), count_rows(database)) == (tables, SAVED_ROWS + 1)
 
 
-def test_a_killed_restore_leaves_the_rows_and_can_be_repeated(database, call):
+def test_a_killed_restore_leaves_the_rows(database, call):
     assert call("crash").returncode == 1
     assert count_rows(database) == SAVED_ROWS + 1
+
+
+def test_next_restore_replaces_the_tables_of_a_later_release_and_keeps_those_of_others(database, call):
+    tables = list_tables(database)
     assert call("load").stderr == ""
-    assert count_rows(database) == SAVED_ROWS
+    assert (list_tables(database), count_rows(database)) == (tables - {"node_later"}, SAVED_ROWS)
     assert not database.execute("SELECT 1 FROM pg_namespace WHERE nspname LIKE 'dms%'").fetchall()
 
 
-@pytest.mark.timeout(300)
-def test_a_restore_whose_migration_fails_changes_nothing(postgres_spare_url, tmp_path):
-    require("pg_dump")
+def test_a_restore_whose_migration_fails_changes_nothing(postgres_url, database, tmp_path):
     backup = str(tmp_path / "site.dmsbackup")
-    with (
-        running_site({"DATABASE_URL": postgres_spare_url}, start=False) as site,
-        psycopg.connect(postgres_spare_url, autocommit=True) as database,
-    ):
+    with running_site({"DATABASE_URL": postgres_url}, start=False) as site:
         site.cli("people", "add", "kim")
         # The backup has the table of this migration, so applying it again fails.
         database.execute("DELETE FROM django_migrations WHERE app = 'sessions'")
@@ -115,7 +120,9 @@ def test_a_restore_whose_migration_fails_changes_nothing(postgres_spare_url, tmp
             "INSERT INTO django_migrations (app, name, applied) VALUES ('auth', '0001_initial', now())"
         )
         site.cli("site", "backup", backup)
-        site.cli("people", "add", "late")
+        database.execute("INSERT INTO node_saved VALUES (0)")
+
         refusal = site.cli("site", "restore", backup, "--force", check=False).stderr
-        assert 'cannot be migrated to this release: relation "django_session" already exists' in refusal
-        assert "late" in {user["name"] for user in site.json("people", "list")["items"]}
+
+    assert 'cannot be migrated to this release: relation "django_session" already exists' in refusal
+    assert count_rows(database) == SAVED_ROWS + 1

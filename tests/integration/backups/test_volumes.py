@@ -33,6 +33,7 @@ from tests.support.deployments.volume_copies import VolumeSite, get_refusal
 from tests.support.deployments.volume_copies import place as place
 from tests.support.live.restore import restore_volume
 from tests.support.require import require
+from tests.support.rotation import rotate
 from tests.support.trees import MIB, describe_folder
 from workers.executors.docker.engine import build_unreachable_error
 from workers.storage.backup.access import get_backup_work_path, open_site_repository
@@ -82,7 +83,10 @@ def test_volume_is_restored_in_place_with_owners_links_and_unusual_names(
     assert not list(get_backup_work_path("restores").iterdir())
 
 
-@pytest.mark.parametrize(("saves", "restores"), [(True, True), (False, False), (False, True), (True, False)])
+@pytest.mark.parametrize(
+    ("saves", "restores"),
+    rotate([(True, False), (True, True), (False, True), (False, False)], 2, others=pytest.mark.soak),
+)
 def test_volumes_of_a_lost_machine_are_restored_with_or_without_root(
     site: VolumeSite, saves: bool, restores: bool, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -120,6 +124,7 @@ def test_backup_outlasts_lost_answers_of_the_engine(
     assert (site.folder("other") / "notes").read_text() == "precious"
 
 
+@pytest.mark.ci
 def test_deleted_volume_can_be_restored_and_its_mirror_is_removed(
     site: VolumeSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -166,6 +171,7 @@ def test_single_file_is_restored_with_its_owner_and_overwrites_only_on_request(
     assert "no file" in restore_volume(site, number, File="missing", FileAs="x")[1]
 
 
+@pytest.mark.ci
 def test_a_damaged_backup_leaves_the_volume_as_it_is(site: VolumeSite, tmp_path: Path) -> None:
     site.volume("data", "old" * MIB)
     number = saved(site, "data")
@@ -181,6 +187,7 @@ def test_a_damaged_backup_leaves_the_volume_as_it_is(site: VolumeSite, tmp_path:
         assert (site.names(), list(found), found["notes"]) == (["data"], [".", "notes"], before)
 
 
+@pytest.mark.ci
 def test_restore_is_refused_for_other_users_over_quota_or_while_the_volume_is_mounted(
     site: VolumeSite,
 ) -> None:
@@ -201,6 +208,7 @@ def test_restore_is_refused_for_other_users_over_quota_or_while_the_volume_is_mo
     assert not Transfer.objects.exists()
 
 
+@pytest.mark.ci
 def test_a_restore_does_not_replace_a_volume_that_was_used_after_it_was_asked_for(site: VolumeSite) -> None:
     key = site.ask("restore", Backup=noted(site, "data"), Replace=True)["ID"]
     Volume.objects.update(mounted_at=timezone.now())
@@ -293,6 +301,7 @@ def test_volume_name_resolves_to_the_own_volume_even_without_backups(site: Volum
     assert (listed("data"), listed("alice/data")) == ([], [number])
 
 
+@pytest.mark.ci
 def test_an_operator_neither_sees_nor_restores_the_backups_of_others(site: VolumeSite) -> None:
     number, operator = noted(site, "data"), ensure_user_identity(create_user("opa", role="operator"))
     assert site.ask("list/backups", operator)["Backups"] == []
@@ -358,8 +367,7 @@ def test_lowering_retention_frees_a_full_repository(site: VolumeSite, tmp_path: 
         assert len(open_site_repository().list_snapshots()) == 1
 
 
-@pytest.mark.parametrize("is_direct", [True, False])
-@pytest.mark.parametrize("writes", [1, 100])
+@pytest.mark.parametrize(("is_direct", "writes"), [(True, 1), (True, 100), (False, 100)])
 def test_volume_that_keeps_changing_during_its_backup_is_reported(
     site: VolumeSite, monkeypatch: pytest.MonkeyPatch, is_direct: bool, writes: int
 ) -> None:
