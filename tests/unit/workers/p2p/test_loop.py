@@ -145,6 +145,7 @@ def both_ready(here, there):
     wait_for(lambda: is_gossiping(here, there))
 
 
+@pytest.mark.release
 def test_gossip_arrives_and_is_paced_so_that_nothing_is_lost():
     with run_hosts() as make:
         here = make()
@@ -460,6 +461,7 @@ def _leaves(fault):
     return [fault] if fault else []
 
 
+@pytest.mark.release
 def test_hosts_find_each_other_from_one_address_and_outlive_it():
     with run_hosts() as make:
         first = make()

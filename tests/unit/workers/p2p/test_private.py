@@ -11,7 +11,11 @@ from node.peers.rules.delivery import Unreachable
 from tests.support.node.p2p_hosts import is_gossiping, run_hosts
 from tests.support.services import wait_for
 
-pytestmark = [pytest.mark.ci, pytest.mark.xdist_group("libp2p"), pytest.mark.usefixtures("short_intervals")]
+pytestmark = [
+    pytest.mark.release,
+    pytest.mark.xdist_group("libp2p"),
+    pytest.mark.usefixtures("short_intervals"),
+]
 KEY, ANOTHER = "a1" * 32, "b2" * 32
 
 

@@ -44,6 +44,7 @@ def host_with(make: Any, monkeypatch: pytest.MonkeyPatch, *listed: str) -> Runni
     return host
 
 
+@pytest.mark.release
 def test_dnsaddr_resolves_to_the_right_peer_and_a_working_transport(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
