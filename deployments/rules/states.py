@@ -135,7 +135,7 @@ _AFTER_RESTART = frozenset({PREPARING, COMMITTING, PROVISIONING, RUNNING, UPDATI
 # The changes of status that programs may see. The engine's property test holds it to them.
 TRANSITIONS: Mapping[str, frozenset[str]] = MappingProxyType(
     {
-        PREPARING: frozenset({COMMITTING, SHUTTING_DOWN, FAILED}),
+        PREPARING: frozenset({COMMITTING, UPDATING, SHUTTING_DOWN, FAILED}),
         COMMITTING: frozenset({PROVISIONING, PREPARING, UPDATING, SHUTTING_DOWN, FAILED}),
         PROVISIONING: frozenset({RUNNING, UPDATING, PREPARING, SHUTTING_DOWN, COMPLETED, FAILED}),
         RUNNING: frozenset({PROVISIONING, UPDATING, SHUTTING_DOWN, COMPLETED, FAILED}),
