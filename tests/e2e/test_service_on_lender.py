@@ -1,6 +1,6 @@
 """A service's life on another site: updates without a failed request, sleep, autoscaling, and bad conditions.
 
-The tests run in order on one pair of sites. The owner's site offers no capacity until the last of them.
+The tests run in order on one pair of sites. The owner's site offers no capacity until replicas are spread.
 """
 
 import json
@@ -242,6 +242,19 @@ def test_lease_is_renewed_while_both_brokers_are_silent(sites):
     shut_down(owner, key)
 
 
+def test_no_request_fails_while_replicas_spread_over_both_sites_and_shrink(web):
+    def read_column(column):
+        return {row[column] for row in get_deployment_info(web.site, web.key)["Allocations"]}
+
+    onboard_when_free(web.site)
+    with web.require_no_failed_request():
+        call(web.site, "update/scale", ID=web.key, Replicas={"one": 2}, Spread=True)
+        web.wait_for_update()
+        assert (len(read_column("node")), len(web.list_served_versions())) == (2, 2)
+        web.site.cli("scale", "visited", "one=1", "--wait")
+        assert len(web.list_served_versions()) == 1
+
+
 def limit_processor(site, centicores):
     """Put all processes of the site into a control group with this limit, and return the group."""
     limits = {"ram_bytes": 4 << 30, "pids": 4096, "cpu_centicores": centicores}
@@ -264,23 +277,12 @@ def starved_sites(sites, control_groups):
 
 
 def test_sites_with_a_tenth_of_a_core_finish_a_task_and_lose_nothing(starved_sites):
-    owner, _ = starved_sites
-    key = deploy(owner, make_ensemble("true", kind="task"))
-    (task,) = wait_for_status(owner, key, "Completed")["Allocations"]
+    """This comes last, because the sites stay in their groups, whose memory limit they would take for the machine's."""
+    owner, lender = starved_sites
+    ensemble = make_ensemble("true", kind="task")
+    ensemble["nodes"]["here"]["peer"] = lender.document["peer_id"]
+    (task,) = wait_for_status(owner, deploy(owner, ensemble), "Completed")["Allocations"]
     assert (task["status"], task["attempt"]) == ("completed", 1)
     for site in starved_sites:
         events = query_column(site, ALL_EVENTS)
         assert [text for text in events if "lost" in text or "silent for" in text] == []
-
-
-def test_no_request_fails_while_replicas_spread_over_both_sites_and_shrink(web):
-    def read_column(column):
-        return {row[column] for row in get_deployment_info(web.site, web.key)["Allocations"]}
-
-    onboard_when_free(web.site)
-    with web.require_no_failed_request():
-        call(web.site, "update/scale", ID=web.key, Replicas={"one": 2}, Spread=True)
-        web.wait_for_update()
-        assert (len(read_column("node")), len(web.list_served_versions())) == (2, 2)
-        web.site.cli("scale", "visited", "one=1", "--wait")
-        assert len(web.list_served_versions()) == 1
