@@ -16,7 +16,7 @@ import redis
 
 from dmsweb.home import Home
 from dmsweb.launch import keeper
-from dmsweb.launch.broker import build_embedded_broker_url, is_broker_responding
+from dmsweb.launch.broker import is_broker_responding
 from dmsweb.launch.processes import members
 from dmsweb.launch.report import StartupError
 from node.periodic.lease import KEY
@@ -75,13 +75,14 @@ def fetch_page(stock: DjangoCommands, path: str) -> httpx.Response:
 
 
 def connect_to_broker(home: Path) -> redis.Redis:
-    return redis.Redis.from_url(build_embedded_broker_url(Home(home)))
+    password = file.read_text().strip() if (file := home / "secrets" / "broker").exists() else None
+    return redis.Redis(unix_socket_path=str(Home(home).get_socket_path("redis.sock")), password=password)
 
 
-def find_redis_pid(home: Path) -> int:
+def find_redis_pid(home: Path) -> int | None:
     with suppress(redis.ConnectionError), connect_to_broker(home) as client:
         return int(client.info()["process_id"])
-    return 0
+    return None
 
 
 def find_beat_pid(home: Path) -> int:
@@ -190,7 +191,7 @@ def test_worker_stops_in_the_middle_of_a_pull_and_the_standby_takes_over(stock, 
 def test_site_works_after_its_redis_was_killed(stock, worker):
     before = find_redis_pid(stock.home)
     os.kill(before, signal.SIGKILL)
-    wait_for(lambda: find_redis_pid(stock.home) not in (0, before), what="another Redis")
+    wait_for(lambda: find_redis_pid(stock.home) not in (None, before), what="another Redis")
     operations.wait_for_status(stock.site, operations.deploy(stock.site, TASK), "Completed")
     operations.remove_all_work(stock.site)
 
@@ -201,7 +202,7 @@ def test_down_ends_all_processes_and_their_redis(stock, web, worker):
     assert json.loads(stock.site.cli("down", "--json").stdout) == {"stopped": True}
     for process in stock.started:
         process.wait(60)
-    wait_for(lambda: not is_broker_responding(Home(stock.home)), what="the end of Redis")
+    wait_for(lambda: not find_redis_pid(stock.home), what="the end of Redis")
 
 
 def test_redis_runs_until_the_last_process_exits_and_survives_its_keeper_process(tmp_path):
@@ -214,8 +215,9 @@ def test_redis_runs_until_the_last_process_exits_and_survives_its_keeper_process
         with pytest.raises(StartupError, match="already running, without a supervisor"):
             keeper.acquire_broker_lock(home)
         records[0].unlink()
+        assert before
         psutil.Process(before).parent().kill()
-        wait_for(lambda: find_redis_pid(tmp_path) not in (0, before), what="another keeper's Redis")
+        wait_for(lambda: find_redis_pid(tmp_path) not in (None, before), what="another keeper's Redis")
     finally:
         for record in records:
             record.unlink(missing_ok=True)

@@ -29,6 +29,8 @@ from tests.support.site import Site, running_site
 pytestmark = pytest.mark.timeout(600)
 # Bids of a site on the same busy machine may be late.
 SETTINGS = {"DMS_ONBOARD_MIN_PERCENT": "1", "DMS_BID_WINDOW_S": "15", "DMS_BID_QUIET_S": "10"}
+# An upgrade on such a machine takes longer than a lease.
+SETTINGS |= {"DMS_JOB_LEASE_S": "300", "DMS_PART_LOST_S": "400"}
 SERVICE = "trap exit TERM; echo version {version}; sleep 900 & wait"
 REDIS_DATABASE = 3
 FOLLOWERS = 40
@@ -68,6 +70,14 @@ class Pool:
         return [(self.lab, self.pc), (self.pc, self.lab)]
 
 
+def get_shop_name(owner: Site) -> str:
+    return f"shop-{owner.environment['DMS_SITE_NAME']}"
+
+
+def read_shop(owner: Site) -> dict:
+    return owner.read(f"/deployments/{get_shop_name(owner)}/")
+
+
 def make_shop(owner: Site, lender: Site, version: int = 1) -> dict:
     """Return an ensemble with a service on each site, and one at the lender that has the version."""
 
@@ -76,7 +86,7 @@ def make_shop(owner: Site, lender: Site, version: int = 1) -> dict:
 
     return {
         "version": "V1",
-        "metadata": {"name": "shop"},
+        "metadata": {"name": get_shop_name(owner)},
         "allocations": {"own": make_service(1), "far": make_service(1), "changing": make_service(version)},
         "nodes": {
             "here": {"allocations": ["own"], "peer": owner.document["peer_id"]},
@@ -87,7 +97,7 @@ def make_shop(owner: Site, lender: Site, version: int = 1) -> dict:
 
 def list_containers(owner: Site) -> dict[str, tuple[str, str]]:
     """Return the id and the start time of the shop's running containers, by the name of their service."""
-    label = f"dms.deployment={owner.read('/deployments/shop/')['id']}"
+    label = f"dms.deployment={read_shop(owner)['id']}"
     with closing(docker.from_env()) as engine:
         containers = engine.containers.list(filters={"label": label}, ignore_removed=True)
     names = (to_public_allocation_id(container.labels["dms.allocation"]) for container in containers)
@@ -98,7 +108,7 @@ def list_containers(owner: Site) -> dict[str, tuple[str, str]]:
 
 
 def describe_shop(owner: Site) -> tuple:
-    deployment = owner.read("/deployments/shop/")
+    deployment = read_shop(owner)
     rows = owner.read("/allocations/", deployment=deployment["id"])["items"]
     allocations = sorted((row["id"], row["status"], row["attempt"]) for row in rows)
     return deployment["status"], allocations, list_containers(owner)
@@ -166,10 +176,12 @@ def test_update_between_two_releases_replaces_only_the_changed_service(pool, tmp
     owner, lender = pool.list_pairs()[role]
     before = list_containers(owner)
     (file := tmp_path / "shop.yaml").write_text(json.dumps(make_shop(owner, lender, version=2)))
-    owner.cli("apply", "-f", str(file), "--name", "shop", "--wait")
-    wait_for(lambda: "version 2" in owner.cli("logs", "shop", "changing").stdout, what="the new log")
+    owner.cli("apply", "-f", str(file), "--name", get_shop_name(owner), "--wait")
+    wait_for(
+        lambda: "version 2" in owner.cli("logs", get_shop_name(owner), "changing").stdout, what="the new log"
+    )
     assert {name for name, found in list_containers(owner).items() if found == before[name]} == {"own", "far"}
-    assert owner.cli("exec", "shop", "far", "--", "echo", "inside").stdout == "inside\n"
+    assert owner.cli("exec", get_shop_name(owner), "far", "--", "echo", "inside").stdout == "inside\n"
 
 
 @pytest.mark.parametrize("role", [0, 1], ids=["borrows", "lends"])
@@ -192,7 +204,7 @@ def test_work_outlasts_the_upgrade_of_the_second_site(pool):
 
 def test_followers_of_a_log_hold_no_connection_to_postgresql(pool):
     lab = pool.lab
-    path = f"/api/v1/allocations/{lab.read('/deployments/shop/')['id']}_here.own/logs/?follow=true"
+    path = f"/api/v1/allocations/{read_shop(lab)['id']}_here.own/logs/?follow=true"
     headers = {"Authorization": f"Bearer {lab.token}"}
     with (
         psycopg.connect(lab.environment["DATABASE_URL"], autocommit=True) as database,
@@ -212,9 +224,7 @@ def test_followers_of_a_log_hold_no_connection_to_postgresql(pool):
 def test_work_of_the_last_release_stops_and_frees_both_sites(pool):
     sites = (pool.lab, pool.pc)
     with ThreadPoolExecutor() as threads:
-        list(
-            threads.map(lambda site: operations.shut_down(site, site.read("/deployments/shop/")["id"]), sites)
-        )
+        list(threads.map(lambda site: operations.shut_down(site, read_shop(site)["id"]), sites))
     wait_for(lambda: not any(map(list_containers, sites)), what="the end of the containers")
     wait_for(
         lambda: (
