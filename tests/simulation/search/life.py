@@ -78,11 +78,17 @@ class Life:
             self._disturb_engine: 2,
             self._disturb_site: 2,
         }
+        # Otherwise most faults would hit a launch.
+        if self._random.random() < 0.7:
+            self._shop.wait_for("Running")
         for step in self._random.choices(list(weights), list(weights.values()), k=steps):
             self._world.run_for(self._random.choice(PAUSES_S))
             self._referee.check()
             with suppress(Refusal):
                 step()
+            if self._shop.status in states.TERMINAL and self._random.random() < 0.5:
+                with suppress(Refusal):
+                    self._submit_version(self._version.without_flaws())
         self._end_faults()
         self._check_outcome()
 
@@ -96,7 +102,9 @@ class Life:
         return self._home.invoke(f"/dms/node/{behavior}", **payload)
 
     def _apply_version(self) -> None:
-        version = self._version.draw_next(self._random)
+        self._submit_version(self._version.draw_next(self._random))
+
+    def _submit_version(self, version: Shop) -> None:
         self._command(
             "deployment/update",
             EnsembleID=self._shop.id,

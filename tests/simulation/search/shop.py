@@ -71,6 +71,11 @@ class Shop:
             releases[changed[0]] = Release(number, random.choice(list(Flaw)))
         return replace(self, releases=releases, policy=random.choice(POLICIES), number=number)
 
+    def without_flaws(self) -> Shop:
+        return replace(
+            self, releases={name: Release(release.number) for name, release in self.releases.items()}
+        )
+
     def build_ensemble(self) -> Tree:
         nodes: dict[str, Tree] = {}
         for name in self.releases:

@@ -3,6 +3,7 @@
 import json
 from collections import defaultdict
 from collections.abc import Iterator
+from itertools import permutations
 
 from deployments.rules import states
 from tests.support.simulation.site import Site
@@ -16,8 +17,11 @@ DEPLOYMENTS = """
     SELECT d.id, d.status, d.desired, d.site, d.queued_at IS NOT NULL, u.state
     FROM deployments_deployment d LEFT JOIN deployments_update u ON u.id = d.update_id
 """
-GUESTS = """
-    SELECT a.id FROM deployments_allocation a JOIN deployments_deployment d ON d.id = a.deployment_id WHERE d.site = ?
+# Two sites may give an instance different keys, but agree on its name and its round.
+LIVE = """
+    SELECT a.deployment_id, a.name, a.round FROM deployments_allocation a
+    JOIN deployments_deployment d ON d.id = a.deployment_id JOIN node_node n ON n.id = a.node_id
+    WHERE a.status IN ('pending', 'running') AND d.site = ? AND n.site = ?
 """
 ATTEMPTS = "SELECT allocation_id, number, ended_at IS NULL FROM deployments_allocationattempt ORDER BY number"
 
@@ -54,16 +58,17 @@ def iter_bookkeeping_problems(site: Site) -> Iterator[str]:
 
 def iter_unsettled_work(world: World) -> Iterator[str]:
     """Check what holds some time after the last fault: nothing is under way, all agree, and nothing is left over."""
-    live_by_site = {site.did: _list_live_instances(site) for site in world.sites}
     for site in world.sites:
         yield from iter_bookkeeping_problems(site)
         yield from _iter_unsettled_deployments(site)
         yield from _iter_leftovers(site)
-        for other in world.sites:
-            expected = {key for key, place in live_by_site[site.did].items() if place == other.did}
-            own = {key for key, *_ in other.database.query(GUESTS, site.did)}
-            if expected != own & live_by_site[other.did].keys():
-                yield f"{site.name} and {other.name} disagree about what runs at {other.name}"
+    for site, provider in permutations(world.sites, 2):
+        expected, found = (
+            site.database.query(LIVE, "", provider.did),
+            provider.database.query(LIVE, site.did, ""),
+        )
+        if differences := set(expected) ^ set(found):
+            yield f"{site.name} and its provider {provider.name} disagree about {differences}"
 
 
 def _iter_unsettled_deployments(site: Site) -> Iterator[str]:
@@ -100,12 +105,6 @@ def _iter_leftovers(site: Site) -> Iterator[str]:
     }
     if networks := {key for engine in engines for key in engine.networks} - unfinished:
         yield f"{site.name} has not removed the networks of {networks}"
-
-
-def _list_live_instances(site: Site) -> dict[str, str]:
-    """Return the DID of the site that runs each unfinished instance; "" for this one."""
-    rows = site.database.query(INSTANCES)
-    return {key: place for key, status, *_, place in rows if status not in states.ALLOCATION_TERMINAL}
 
 
 def wait_until_settled(world: World, within_s: float = 600) -> None:
