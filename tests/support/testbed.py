@@ -17,15 +17,13 @@ import subprocess
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
-from itertools import product
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from capabilities.rules.version import RELEASE
 from dmsweb.testbed.bed import get_machine
 from dmsweb.testbed.rules.plan import IROH_RELAY_URL, BedLayout
 from dmsweb.testbed.site import build_home_command
@@ -161,22 +159,6 @@ class Bed:
         self.sites = tuple(map(_build_site, document["sites"]))
         self.workers = tuple(map(_build_site, document["workers"]))
 
-    def upgrade(self, *sites: BedSite) -> None:
-        """Start the first sites of an earlier release with this one; return when the others know their release.
-
-        Sites before 0.6 are refused, so all of them have to be named at once.
-        """
-        for site in sites:
-            self.cli("kill", site.name)
-            older = len(self.sites) - self.sites.index(site) - 1
-            replace(require_running_testbed(self.folder), older=older).save()
-            self.cli("start", site.name)
-        for site, other in product(sites, self.sites):
-            if other is not site:
-                site.greet(other)
-                other.greet(site)
-                wait_for(partial(_knows_release, other, site), what="the news of the upgrade", timeout_s=120)
-
     def readdress(self, site: BedSite) -> None:
         """Give a site its other address; return when the others know it."""
         site.address = self.cli("readdress", site.name)["address"]
@@ -209,10 +191,6 @@ def _build_site(document: dict[str, Any]) -> BedSite:
 def _knows_address(site: BedSite, other: BedSite) -> bool:
     known = next(row for row in site.ask("/dms/node/peers/list")["Peers"] if row["did"] == other.did)
     return any(f"//{other.address}:" in address for address in known["addresses"])
-
-
-def _knows_release(site: BedSite, other: BedSite) -> bool:
-    return any((row["did"], row["version"]) == (other.did, RELEASE) for row in site.read("/peers/")["items"])
 
 
 @contextmanager
