@@ -6,6 +6,7 @@ from deployments.engine import advance
 from tests.simulation.search.life import Life
 from tests.simulation.search.referee import Referee
 from tests.support.examples import get_search_seed
+from tests.support.simulation.ensembles import make_service
 from tests.support.simulation.world import simulate_world
 
 STEPS = 16
@@ -27,3 +28,16 @@ def test_invariants_hold_in_a_random_life(number, django_db_blocker, monkeypatch
         except Exception as error:
             error.add_note("\n".join(life.story))
             raise
+
+
+def test_referee_notices_a_service_that_runs_twice(world):
+    home, *_ = world.add_pool(home={"cores": 0}, first={}, second={})
+    service = home.deploy(make_service(node={"failure_recovery": "redeploy"}))
+    service.wait_for("Running")
+
+    # Nothing ends the lease there, and the referee is not told of this excuse.
+    service.machines[0].crash()
+    world.run_until(lambda: len(service.running) == 2)
+
+    with pytest.raises(AssertionError, match="started beside"):
+        Referee(world).check()
