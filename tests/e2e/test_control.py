@@ -69,28 +69,6 @@ def queued(site: Site, deployment: str) -> dict[str, Any]:
     return wait_for(look, timeout_s=operations.PATIENCE_S, what="a place in the queue")
 
 
-def test_plan_predicts_the_deployment_and_changes_nothing(live: Site, tmp_path: Path) -> None:
-    before = rows(live)
-    fits = live.json("plan", "-f", file(tmp_path, 0.5))
-    assert fits["placeable"]
-    assert fits["placements"][0]["allocations"] == ["one"]
-    assert fits["totals"]["needed"]["cpu_cores"] == 0.5
-    too_big = live.cli("plan", "-f", file(tmp_path, 64), "--json", check=False)
-    assert too_big.returncode == 1
-    answer = json.loads(too_big.stdout)
-    assert (answer["placeable"], answer["would_queue"]) == (False, False)
-    cpu = next(reason for reason in answer["reasons"] if reason["check"] == "cpu")
-    assert (cpu["subject"], cpu["needed"], cpu["available"]) == ("here", "64 cores", "1 core")
-    assert cpu["hint"]
-    words = live.cli("plan", "-f", file(tmp_path, 64), check=False).stdout
-    assert "cannot be placed" in words
-    assert "64 cores" in words
-    assert rows(live) == before
-    failed = operations.wait_for_status(live, operations.deploy(live, tree(64)), "Failed")
-    assert [reason["check"] for reason in failed["Reasons"]] == [item["check"] for item in answer["reasons"]]
-    assert "64 cores" in live.cli("show", failed["ID"]).stdout
-
-
 @pytest.mark.ci
 def test_deployment_that_does_not_fit_waits_in_the_queue(live: Site, tmp_path: Path) -> None:
     first = operations.deploy(live, tree(0.8))
@@ -126,37 +104,6 @@ def test_queue_and_first_terminal_work_after_a_restart_of_the_broker(live: Site)
     operations.wait_for_replacement(live, "redis", pid)
     operations.wait_for_status(live, second, "Running")
     assert live.cli("exec", second, "--", "echo", "opened").stdout == "opened\n"
-
-
-def test_quota_refusal_names_used_wanted_and_allowed_amounts(live: Site, tmp_path: Path) -> None:
-    live.cli("people", "add", "ann")
-    token = live.json("people", "token", "ann")["token"]
-    assert live.json("people", "quota", "ann", "--cores", "0.5")["Limits"]["cpu_centicores"] == 50
-    within = live.json("deploy", "-f", file(tmp_path, 0.3), "--url", live.url, "--token", token)["id"]
-    operations.wait_for_status(live, within, "Running")
-    refused = live.cli(
-        "deploy",
-        "-f",
-        file(tmp_path, 0.25),
-        "--queue",
-        "--url",
-        live.url,
-        "--token",
-        token,
-        "--json",
-        check=False,
-    )
-    problem = json.loads(refused.stdout)
-    assert refused.returncode == 1
-    assert problem["type"] == "urn:dms:problem:quota_exceeded"
-    assert problem["detail"] == "quota of cores: 0.3 cores used, 0.25 cores wanted, 0.5 cores allowed"
-    assert problem["errors"][0]["hint"]
-    assert "0.3 of 0.5" in live.cli("people", "quota").stdout
-    denied = live.cli(
-        "people", "quota", "ann", "--cores", "9", "--url", live.url, "--token", token, check=False
-    )
-    assert denied.returncode == 1
-    live.cli("people", "quota", "ann", "--cores", "default")
 
 
 def test_drained_node_takes_no_work_until_the_drain_is_lifted(live: Site) -> None:

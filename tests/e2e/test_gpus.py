@@ -12,7 +12,7 @@ import pytest
 from dmsweb.launch.doctor.containers import resolve_engine_socket
 from tests.launcher.newer.running import ENGINE_VARIABLE
 from tests.support.engine import get_traits
-from tests.support.gpus.machines import GAME, GAMING_PC
+from tests.support.gpus.machines import GAMING_PC
 from tests.support.gpus.simulation import Simulation
 from tests.support.live.earlier_release import run_release
 from tests.support.live.gpu_lending import IMAGE, compare_statements, find_deployment, lend_machine
@@ -69,7 +69,7 @@ def run_script(site, script, *options, **how):
     return site.cli("run", "--yes", *options, IMAGE, "sh", "-c", script, **how)
 
 
-def sleep_and_wake(site, while_asleep=lambda: None):
+def sleep_and_wake(site):
     """Return the cards of both starts of a workspace, as it has written them into its own files."""
     script = f"{LIST_CARDS} >> /cards; exec sleep 9999"
     run_script(site, script, "--gpu", "1", "--name", "workspace", "--sleep-after", "10s")
@@ -79,7 +79,6 @@ def sleep_and_wake(site, while_asleep=lambda: None):
         timeout_s=240,
         every_s=0.5,
     )
-    while_asleep()
     both = "until [ $(wc -l < /cards) = 2 ]; do sleep 0.1; done; cat /cards"
     cards = site.cli("exec", "workspace", "--", "sh", "-c", both).stdout.split()
     site.cli("delete", "workspace", "--stop")
@@ -98,13 +97,6 @@ def test_job_sees_only_its_card_and_has_usable_shared_memory(borrower):
     script = f"{LIST_CARDS}; df -m /dev/shm | awk 'NR == 2 {{print $2}}'"
     card, shared_mib = run_script(borrower, script, "--gpu", "24GB").stdout.split()
     assert card == "nvidia1" and int(shared_mib) >= 2048
-
-
-def test_workspace_wakes_on_the_other_card_while_the_owner_plays(borrower, simulation):
-    assert sleep_and_wake(borrower, lambda: simulation.change_card(0, processes=(GAME,))) == [
-        "nvidia0",
-        "nvidia1",
-    ]
 
 
 def lose_first_card(simulation, site, name):

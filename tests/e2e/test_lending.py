@@ -213,7 +213,7 @@ def test_upload_over_a_limited_line_shows_its_progress(pool: Pool, tmp_path: Pat
             terminal.until(f"{4 << 20} data")
             assert terminal.ended() == 0
     finally:
-        pool.lender.cli("machines", "preferences", "--set", "guest_mbits=0")
+        pool.lender.cli("machines", "preferences", "--set", "guest_mbits=")
 
 
 def test_workspace_waits_with_its_files_while_the_owner_takes_the_machine_back(

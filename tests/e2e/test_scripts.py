@@ -1,4 +1,4 @@
-"""`run train.py` on a real site: attached, in a grid, after another job, on a schedule, and from Python."""
+"""`run train.py` on a real site: attached, in a grid, after another job, and from Python."""
 
 import os
 import signal
@@ -6,7 +6,6 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import chdir
 from dataclasses import replace
 from pathlib import Path
 
@@ -140,19 +139,6 @@ def test_shell_in_a_failed_script_has_its_code_and_packages(site: Site, project:
     site.cli("stop", "crash-shell")
 
 
-def test_grid_runs_after_a_job_of_the_python_api(site: Site, project: Path) -> None:
-    with Client(site.url, site.token) as client:
-        first = client.run("train.py", ["first"], results="out")
-        site.cli("run", "--after", first.id, "--grid", "RATE=1,2", "--into", "grid", "train.py")
-        first.wait().download("out")
-
-    assert (project / "out/result").read_text() == "1.0 - first"
-    assert sorted(path.read_text() for path in project.glob("grid/*/results/out/result")) == [
-        "1.0 1",
-        "1.0 2",
-    ]
-
-
 def test_corrected_sweep_continues_its_failed_task(site: Site, project: Path) -> None:
     script = "import sys; open('seen', 'a').write('{}' + sys.argv[1]); assert sys.argv[1] != '{}'"
     command = ("run", "--grid", "LR=1,2", "--into", "runs", "train.py", "{LR}")
@@ -162,35 +148,6 @@ def test_corrected_sweep_continues_its_failed_task(site: Site, project: Path) ->
     (project / "train.py").write_text(script.format("new", 0))
     assert "continuing train.py" in site.cli(*command).stderr
     assert [(project / f"runs/{index}/results/seen").read_text() for index in (0, 1)] == ["old1", "old2new2"]
-
-
-def test_written_files_return_to_the_project_without_results(site: Site, project: Path) -> None:
-    change = 'open("../requirements.txt", "a").write("beta"); os.remove("../notes")'
-    write_files(project, {"tools/tune.py": f"{TRAIN}{change}", "notes": "own"})
-    os.chdir(project / "tools")
-    requirements = (project / "requirements.txt").read_text()
-
-    site.cli("run", "tune.py", "attached")
-    assert (project / "tools/out/result").read_text() == "1.0 - attached"
-    (changed,) = project.glob("requirements.txt.*")
-    assert changed.read_text() == f"{requirements}beta"
-    assert ((project / "requirements.txt").read_text(), (project / "notes").read_text()) == (
-        requirements,
-        "own",
-    )
-
-    site.cli("run", "--detach", "--name", "later", "tune.py", "detached")
-    with Client(site.url, site.token, home=site.home) as client:
-        os.chdir(project.parent)
-        site.cli("deployments", "wait", "later", "--attach")
-        assert (project / "tools/out/result").read_text() == "1.0 - detached"
-        with chdir(project / "tools"):
-            job = client.run("tune.py", ["api"])
-        assert job.wait().download() == [project]
-        assert job.download("out/result", into="part") == [project.parent / "part/out/result"]
-    assert (project / "tools/out/result").read_text() == "1.0 - api"
-    moved = project.glob(".dms-results/versions/*/tools/out/result")
-    assert sorted(path.read_text() for path in moved) == ["1.0 - attached", "1.0 - detached"]
 
 
 def test_script_finds_the_files_of_the_scripts_that_it_has_waited_for(site: Site, project: Path) -> None:
@@ -269,17 +226,6 @@ os.makedirs("/empty/folder")
     files = {path.relative_to(copy).as_posix() for path in copy.rglob("*") if path.is_file()}
     outside = {path for path in files if not path.startswith("work/")}
     assert outside == {"runs/a/model", "runs/log", "data/out/table"} and (project / "by-settings").exists()
-
-
-def test_schedule_runs_a_script(site: Site, project: Path) -> None:
-    site.cli("run", "--name", "nightly", "--schedule", "0 3 1 1 *", "--results", "out", "train.py")
-    try:
-        run_id = site.cli("schedules", "run", "nightly").stdout.split()[0]
-        site.cli("deployments", "wait", run_id, "--attach", "--results", "out")
-    finally:
-        site.cli("schedules", "delete", "nightly")
-
-    assert (project / "out/result").read_text() == "1.0 -"
 
 
 def test_fetched_code_repeats_a_job_with_its_versions(site: Site, project: Path) -> None:

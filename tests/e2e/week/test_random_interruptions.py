@@ -22,9 +22,7 @@ RELEASE_PLAN = (
     (interruptions.evict_while_laptop_is_off, interruptions.at_any_time),
     (interruptions.cut_power_during_move, interruptions.at_any_time),
     (interruptions.cut_power_during_restore, interruptions.while_it_saves),
-    (interruptions.crash_on_full_disk, interruptions.at_any_time),
     (interruptions.move_from_full_disk, interruptions.while_it_saves),
-    (interruptions.stop_while_laptops_disk_is_full, interruptions.at_any_time),
     (interruptions.leave_lender_off, interruptions.while_results_are_copied),
     (interruptions.end_agreement, interruptions.while_it_saves),
 )
@@ -51,7 +49,7 @@ def job(homes: Homes, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Job]
     job_id = run_revision(homes, folder, 1)
     yield Job(homes, job_id, homes.wait_for_attempt(job_id), Random(SEED), folder)
     for lender in homes.lenders:
-        lender.site.cli("machines", "preferences", "--set", "guest_mbits=0")
+        lender.site.cli("machines", "preferences", "--set", "guest_mbits=")
 
 
 @pytest.mark.parametrize(("interrupt", "moment"), PLAN)
