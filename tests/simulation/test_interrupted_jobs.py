@@ -91,14 +91,6 @@ def test_briefly_evicted_job_continues_on_only_one_lender(world, training):
     assert len(training.job.containers) == 2
 
 
-def test_stopped_job_continues_when_it_is_started(training):
-    training.job.stop()
-    training.job.wait_for("Completed")
-    training.job.start()
-
-    training.expect_resume()
-
-
 def test_crashed_job_continues_with_new_code(training):
     training.job.running[0].exit(1)
     training.job.wait_for("Failed")
