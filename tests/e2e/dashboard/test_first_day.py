@@ -12,6 +12,7 @@ from playwright.sync_api import Browser, Page, expect
 from tests.e2e.browser import Visitor, log_in, open_window, unfold_form
 from tests.support.engine import connect_to_engine
 from tests.support.live.operations import deploy, make_ensemble, remove_all_work, wait_for_status
+from tests.support.live.timers import QUICK_TIMERS
 from tests.support.oidc_process import run_oidc_provider
 from tests.support.require import require
 from tests.support.services import find_free_port, wait_for
@@ -38,7 +39,7 @@ def sites() -> Iterator[tuple[Site, Site]]:
         provider = stack.enter_context(run_oidc_provider())
         lab, home = (
             stack.enter_context(running_site(settings, start=False, migrated=True))
-            for settings in (provider.environment, {})
+            for settings in (QUICK_TIMERS | provider.environment, QUICK_TIMERS)
         )
         with ThreadPoolExecutor(2) as pool:
             lab.first_output, _ = pool.map(lambda site: site.up().stdout, (lab, home))

@@ -267,7 +267,9 @@ def test_whole_log_is_searchable_and_deleted_with_its_deployment(
 def test_long_bar_is_one_line_on_the_pages_and_complete_in_the_log(
     site: Site, browser: Browser, cookies: str
 ) -> None:
-    key = deploy(site, make_ensemble(PROGRESS_BAR, kind="task", executor="process"))
+    tree = make_ensemble(PROGRESS_BAR, kind="task", executor="process")
+    tree["allocations"]["one"]["resources"]["cpu"] = {"cores": 0.5}
+    key = deploy(site, tree)
     wait_for_status(site, key, "Running")
     with open_window(browser, site, state=cookies) as window:
         page = window.open(f"/deployments/{key}/")
