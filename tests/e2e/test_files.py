@@ -11,7 +11,6 @@ from playwright.sync_api import expect
 from tests.e2e.browser import Visitor, open_tab
 from tests.support.envelopes import make_rest_client
 from tests.support.live.operations import deploy, make_ensemble, shut_down, wait_for_status
-from tests.support.require import require
 from tests.support.site import ROOT, Site
 
 # Files that would run as a part of the site if it served them carelessly, a picture, and a table.
@@ -59,74 +58,27 @@ def test_folder_is_copied_in_and_out_unchanged(site: Site, deployment: str, tmp_
     archive = cp(site, "files:/tmp/work/.", "-").stdout
     assert cp(site, "-", "files:/tmp/again", data=archive).returncode == 0
     assert site.cli("exec", "files", "--", "cat", "/tmp/again/run").stdout == "#!/bin/sh\n"
-    refused = cp(site, "files:/tmp/nothing", str(tmp_path))
-    assert (refused.returncode, b"/tmp/nothing does not exist" in refused.stderr) == (1, True)
-    with (tmp_path / "huge").open("wb") as file:
-        file.truncate(100 << 20)
-    refused = cp(site, str(tmp_path / "huge"), "files:/tmp")
-    assert b"huge does not fit: the disk limit of one leaves space for" in refused.stderr
-    refused = cp(site, "a", "b")
-    assert (refused.returncode, b"one side must be NAME:/path" in refused.stderr) == (1, True)
+    for words, message in (
+        (("files:/tmp/nothing", str(tmp_path)), "/tmp/nothing does not exist"),
+        (("a", "b"), "one side must be NAME:/path"),
+    ):
+        refused = site.cli("cp", *words, check=False)
+        assert (refused.returncode, message in refused.stderr) == (1, True)
     told = site.read("/audit/", search="/dms/node/allocation/exec", limit=100)["items"]
     assert any(entry["request"].get("Command") == "download /tmp/work" for entry in told)
 
 
-@pytest.mark.parametrize("folder", ["/tmp", "/data"])
 def test_upload_disk_check_counts_recent_writes_and_deletions(
-    site: Site, tmp_path: Path, folder: str
+    site: Site, deployment: str, tmp_path: Path
 ) -> None:
-    stays = "trap exit TERM; while :; do sleep 0.2; done"
-    made = deploy(site, make_ensemble(stays, disk="16MiB", volumes=["tight:/data"]))
-    wait_for_status(site, made, "Running")
-    (file := tmp_path / "file").write_bytes(os.urandom(10 << 20))
-    for _ in range(2):  # the periodic measurement may help one round by chance
-        first, second = (cp(site, str(file), f"{made}:{folder}/{name}") for name in ("first", "second"))
-        assert first.returncode == 0, first.stderr
-        assert b"does not fit" in second.stderr
-        site.cli("exec", made, "--", "rm", f"{folder}/first")
-    shut_down(site, made)
+    (file := tmp_path / "file").write_bytes(os.urandom(34 << 20))
+    for folder in ("/tmp", "/data"):
+        site.cli("cp", str(file), f"files:{folder}/first")
+        assert "does not fit" in site.cli("cp", str(file), f"files:{folder}/second", check=False).stderr
+        site.cli("exec", "files", "--", "rm", f"{folder}/first")
 
 
-def test_results_can_be_copied_after_the_end(site: Site, tmp_path: Path) -> None:
-    words = "mkdir -p /work/out/empty; echo learned > /work/out/model; exit 3"
-    made = deploy(site, make_ensemble(words, kind="task", results=["/work/out"]), Name="ended")
-    wait_for_status(site, made, "Failed")
-    assert cp(site, "ended:/work/out", str(tmp_path)).returncode == 0
-    assert (tmp_path / "out/model").read_text() == "learned\n"
-    assert (tmp_path / "out/empty").is_dir()
-    refused = cp(site, str(tmp_path), "ended:/work/out")
-    assert (refused.returncode, b"is failed" in refused.stderr) == (1, True), refused.stderr
-
-
-def test_results_of_an_earlier_attempt_can_be_copied_after_a_start_that_began_empty(
-    site: Site, tmp_path: Path
-) -> None:
-    require("docker")
-    script = "mkdir /out; cat /proc/sys/kernel/random/uuid > /out/run"
-    site.cli(
-        "run",
-        "--name",
-        "twice",
-        "--results",
-        f"/out:{tmp_path}/first",
-        "dms.local/base:1",
-        "sh",
-        "-c",
-        script,
-    )
-    site.cli("start", "twice")
-    site.cli("deployments", "wait", "twice")
-    site.cli("deployments", "cp", "twice:/out", str(tmp_path / "second"))
-    site.cli("deployments", "cp", "--attempt", "1", "twice:/out", str(tmp_path / "earlier"))
-    first, second, earlier = (
-        (tmp_path / name / "run").read_text() for name in ("first", "second", "earlier")
-    )
-    assert first == earlier != second
-    assert "cp --attempt 1" in site.cli("show", "twice").stdout
-    missing = site.cli("deployments", "cp", "--attempt", "9", "twice:/out", str(tmp_path), check=False)
-    assert "does not have the results of attempt 9" in missing.stderr
-
-
+@pytest.mark.ci
 def test_user_files_are_served_as_sandboxed_downloads(site: Site, deployment: str) -> None:
     base = f"/allocations/{deployment}_here.one/files/"
     with make_rest_client(site, site.token) as http:

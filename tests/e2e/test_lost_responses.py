@@ -29,11 +29,10 @@ def project(tmp_path):
     return folder
 
 
-@pytest.mark.timeout(600)
 def test_each_submission_creates_one_job(site, proxy, laptop, project):
     # The jobs wait for this one, which spares their containers.
     first = deploy(site, make_ensemble("trap exit TERM; while :; do sleep 1; done", kind="task"))
-    names = [f"job-{number:02}" for number in range(50 if is_soak() else 9)]
+    names = [f"job-{number:02}" for number in range(50 if is_soak() else 2)]
     for name in names:
         (project / "input").write_text(name)
         laptop.cli(

@@ -34,8 +34,7 @@ from tests.support.services import wait_for
 def box(site):
     key = deploy(site, make_ensemble(STAYS), Name="Box")
     wait_for_status(site, key, "Running")
-    yield key
-    shut_down(site, key)
+    return key
 
 
 @pytest.fixture(scope="module")
@@ -47,13 +46,13 @@ def bench(site, tmp_path_factory):
         shut_down(site, key)
 
 
-@pytest.fixture
-def computer(site, tmp_path):
-    (folder := tmp_path / "a 100% odd home").mkdir()
+@pytest.fixture(scope="module")
+def computer(site, tmp_path_factory):
+    """One computer for all tests, whose commands share their connections."""
+    (folder := tmp_path_factory.mktemp("computer") / "a 100% odd home").mkdir()
     return Computer.of(site, folder)
 
 
-@pytest.mark.ci
 def test_scp_and_sftp_need_no_program_in_the_image(computer, box):
     check_file_copies(computer, "one.Box.dms")
 
@@ -115,8 +114,8 @@ def test_ssh_terminal_follows_resizes_and_forwards_ctrl_c(computer, box):
     os.close(theirs)
 
 
-def test_the_agent_is_offered_only_on_request(computer, bench, tmp_path):
-    computer.environment["SSH_AUTH_SOCK"] = str(agent := tmp_path / "agent")
+def test_the_agent_is_offered_only_on_request(computer, bench, tmp_path, monkeypatch):
+    monkeypatch.setitem(computer.environment, "SSH_AUTH_SOCK", str(agent := tmp_path / "agent"))
     computer.run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", "the key", "-f", "key")
     with computer.started("ssh-agent", "-D", "-a", str(agent)):
         wait_for(agent.exists, what="the agent")
@@ -140,8 +139,8 @@ def test_sshfs_mounts_the_files(computer, box):
         (there / "renamed").unlink()
 
 
-def test_dms_ssh_needs_no_configuration_and_its_command_is_audited(site, computer, box):
-    computer.run("dms", "ssh-config", "--remove")
+def test_dms_ssh_needs_no_configuration_and_its_command_is_audited(site, computer, box, tmp_path):
+    computer = Computer(tmp_path, computer.environment | {"HOME": str(tmp_path)})
     assert computer.says("dms", "ssh", "Box", "one", "--", "printf", "%s|", "a b", "$c") == "a b|$c|"
     wanted = "SELECT request FROM capabilities_auditentry WHERE request LIKE '%over ssh: printf%'"
     wait_for(lambda: query_column(site, wanted), what="the entry")
@@ -170,10 +169,8 @@ def test_guest_with_only_a_login_can_use_ssh_until_the_share_ends(site, box, tmp
     assert "sleep 7002" in list_processes(site, box)
 
 
-def test_session_is_told_that_its_deployment_was_stopped(site, computer):
-    deployment = deploy(site, make_ensemble(STAYS))
-    wait_for_status(site, deployment, "Running")
-    check_stop_is_explained(site, computer, deployment)
+def test_session_is_told_that_its_deployment_was_stopped(site, computer, box):
+    check_stop_is_explained(site, computer, box)
 
 
 def test_host_name_is_never_executed_by_the_shell(computer):

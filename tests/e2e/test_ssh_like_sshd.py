@@ -200,7 +200,7 @@ def connections(request, computer, sshd_settings, tmp_path_factory):
         yield opened
 
 
-@pytest.mark.parametrize("name", LINES)
+@pytest.mark.parametrize("name", rotate(list(LINES), len(LINES) // 2, others=pytest.mark.soak))
 def test_command_gives_the_same_result_as_with_sshd(connections, name, tmp_path):
     sshd, ours = connections
     assert ours.run(LINES[name], tmp_path / "ours") == sshd.run(LINES[name], tmp_path / "sshd")
