@@ -34,6 +34,8 @@ def test_revocation_by_an_organisation_reaches_a_site_that_was_down(world):
     member.invoke("/dms/cap/provide/anchor", Token=membership["Token"])
     assert say_hello(member, site)["Payload"]["DID"]["uri"] == site.did
 
+    # The site must ask for what it has missed, because the organisation may try again much later.
+    world.network.intercept("/dms/cap/revoke/broadcast", lose=True)
     site.stop()
     revoke_tokens(organisation, member, "/public")
     world.run_for(5)
