@@ -221,7 +221,15 @@ def test_every_route_is_allowed_or_refused_according_to_the_access_matrix(
 
 @pytest.mark.sqlite  # what roles say is in no database
 @pytest.mark.django_db(databases="__all__")
-@pytest.mark.parametrize("who", ["anonymous", "viewer", "stranger", "operator", "revoked"])
+@pytest.mark.parametrize(
+    "who",
+    [
+        "anonymous",
+        "operator",
+        # They may do less than one of those two.
+        *(pytest.param(who, marks=pytest.mark.soak) for who in ("viewer", "stranger", "revoked")),
+    ],
+)
 def test_the_admin_is_for_administrators(scene: AccessScene, who: str) -> None:
     paths = [f"/{text}" for text in admin_paths()]
     assert len(paths) > 100

@@ -42,6 +42,7 @@ def things(people: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptu
     return ShareScene(people)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("shard", range(SHARDS))
 def test_each_relation_can_invoke_exactly_the_behaviors_in_the_share_matrix(
     things: ShareScene, shard: int
@@ -105,6 +106,7 @@ def test_remote_volume_follows_the_same_share_matrix(things: ShareScene, unnamed
     assert against_the_lines(things, probes) == hidden
 
 
+@pytest.mark.release
 def test_a_team_learns_nothing_of_the_other_users_of_a_volume_or_an_image(things: ShareScene) -> None:
     node, bob = things.people.node, things.people.identity("bob")
     one = factories.make_allocation("service", volumes=[f"{NAME}:/unshared"])
