@@ -99,7 +99,9 @@ def list_visible_programs(computer: Computer, *names: str) -> set[str]:
 def find_text(computer: Computer, text: str) -> list[str]:
     """Return the files of a machine's home and engine that have the text."""
     folders = [computer.site.home, computer.engine.info()["DockerRootDir"]]
-    command = ["grep", "-rlFs", "--devices=skip", "--exclude=*.so", "--exclude=*.whl", text, *folders]
+    # The installed packages are most of the bytes.
+    skipped = (f"--exclude-dir={name}" for name in ("site-packages", "torch", "conda", "wheels"))
+    command = ["grep", "-rlFs", "--devices=skip", *skipped, text, *folders]
     return subprocess.run(command, capture_output=True, text=True).stdout.splitlines()
 
 
