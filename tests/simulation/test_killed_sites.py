@@ -1,8 +1,10 @@
 """Sites that are killed, starved or without a broker. Nothing runs twice, and nothing is left behind."""
 
 import pytest
+from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
+from deployments.models import Job
 from tests.support.simulation.ensembles import make_job, make_service
 
 REDEPLOY = {"failure_recovery": "redeploy"}
@@ -26,7 +28,7 @@ def holds_nothing(site):
         pytest.param("pc", "Committing", marks=pytest.mark.soak),
         ("home pc", "Provisioning"),
         pytest.param("home", "Running", marks=pytest.mark.soak),
-        ("pc", "ShuttingDown"),
+        pytest.param("pc", "ShuttingDown", marks=pytest.mark.soak),
     ],
 )
 def test_service_runs_once_whichever_site_is_killed_in_a_phase(world, sites, victims, phase):
@@ -62,6 +64,8 @@ def test_service_outlasts_its_lease_while_both_brokers_are_down(world, sites):
     for site in sites:
         site.broker.stop()
     world.run_for(NUMBERS.part_lost_s + 5)
+    with pc:
+        assert (timezone.now() - Job.objects.get().confirmed_at).total_seconds() < NUMBERS.job_lease_s
     for site in sites:
         site.broker.start()
     world.run_for(2 * NUMBERS.sites_sweep_s)

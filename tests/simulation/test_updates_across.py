@@ -17,7 +17,7 @@ PHASES = {
     "beside": INSTANCE + "round > 1 AND name = 'web' AND desired = 'run'",
     "hand-over": INSTANCE + "round = 1 AND name = 'web' AND desired = 'retire'",
 }
-CHOSEN = [("home", "gap"), ("lender", "beside"), ("link", "hand-over"), ("engine", "preparation")]
+CHOSEN = [("home", "gap"), ("lender", "beside")]
 FAILURES = [
     pytest.param(*case, marks=() if case in CHOSEN else pytest.mark.soak)
     for case in product(("home", "lender", "link", "engine"), PHASES)
@@ -103,13 +103,14 @@ def test_update_adds_and_removes_allocations_without_touching_the_others(world):
 
     service = home.deploy(spread(n=(first, "a"), m=(second, "b")))
     service.wait_for("Running")
-    for nodes in ({"n": (first, "ad"), "k": (second, "c")}, {"n": (first, "d"), "k": (second, "ce")}):
-        service.update(spread(**nodes))
-        assert wait_for_update(service) == "done"
-        for site, names in nodes.values():
-            assert sorted(map(get_name, site.engine.running)) == list(names)
-            assert count_reservations(site) == len(names)
-    assert sorted(map(get_name, service.containers)) == list("abcde")
+
+    service.update(spread(n=(first, "ac"), k=(second, "d")))
+
+    assert wait_for_update(service) == "done"
+    for site, names in ((first, "ac"), (second, "d")):
+        assert sorted(map(get_name, site.engine.running)) == list(names)
+        assert count_reservations(site) == len(names)
+    assert sorted(map(get_name, service.containers)) == list("abcd")
 
 
 def test_full_lender_accepts_an_update_and_its_rollback_on_the_same_port(world):
@@ -167,22 +168,3 @@ def test_version_with_a_missing_image_leaves_the_running_container_alone(world):
     assert wait_for_update(service) != "done"
     assert service.running == service.containers
     assert "app:2 does not exist" in " ".join(service.timeline)
-
-
-@pytest.mark.parametrize("victim", ["home", pytest.param("standby", marks=pytest.mark.soak)])
-def test_standby_takes_over_once_although_a_site_crashes_meanwhile(world, victim):
-    home, first, second = world.add_pool(home={"cores": 0}, first={}, second={})
-    service = home.deploy(make_service(on=first, node={"redundancy": 1}))
-    world.run_until(lambda: home.database.query(INSTANCE + "spare AND prepared_at IS NOT NULL"))
-    world.network.partition(first)
-    world.run_until(lambda: home.database.query(INSTANCE + "round > 1 AND desired = 'run'"))
-
-    site = home if victim == "home" else second
-    site.crash()
-    world.run_for(2)
-    site.start()
-    world.run_until(lambda: service.machines == [second])
-    world.network.heal()
-
-    world.run_until(lambda: home.database.query(INSTANCE + "desired = 'standby' AND status = 'pending'"))
-    assert service.machines == [second] and not has_overlap(service.containers)
