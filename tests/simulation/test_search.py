@@ -11,9 +11,9 @@ from tests.support.simulation.world import simulate_world
 
 STEPS = 16
 LIVES = [
-    *range(2),
-    *(pytest.param(number, marks=pytest.mark.release) for number in range(2, 8)),
-    *(pytest.param(number, marks=pytest.mark.soak) for number in range(8, 200)),
+    0,
+    *(pytest.param(number, marks=pytest.mark.release) for number in range(1, 6)),
+    *(pytest.param(number, marks=pytest.mark.soak) for number in range(6, 200)),
 ]
 
 

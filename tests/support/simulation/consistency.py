@@ -77,12 +77,13 @@ def _iter_unsettled_deployments(site: Site) -> Iterator[str]:
         statuses = {row[1] for row in instances if row[5] == key} - states.ALLOCATION_TERMINAL
         if status in states.TERMINAL:
             is_settled = not statuses
-        elif orchestrator or update in (states.UpdateState.PAUSED, states.UpdateState.HALTED):
-            is_settled = bool(statuses) or not orchestrator
+        elif desired != "run":
+            is_settled = False
+        elif orchestrator:
+            is_settled = bool(statuses)
         else:
-            is_settled = desired == "run" and (
-                is_queued or (status == states.RUNNING and "running" in statuses)
-            )
+            waits = is_queued or update in (states.UpdateState.PAUSED, states.UpdateState.HALTED)
+            is_settled = waits or (status == states.RUNNING and "running" in statuses)
         if not is_settled:
             yield f"{key[:8]} is {status} at {site.name}, with instances that are {statuses}"
 

@@ -18,7 +18,7 @@ from weakref import WeakKeyDictionary
 
 import time_machine
 
-from tests.support.simulation.scheduler import NS, Killed, Scheduler, Signal
+from tests.support.simulation.scheduler import NS, Scheduler, Signal
 
 # The monotonic clocks begin here, because code takes 0 for "long ago".
 UPTIME_NS = 100_000 * NS
@@ -122,9 +122,7 @@ class _Threads:
                 return
             try:
                 future.set_result(work(*args, **kwargs))
-            except Killed:
-                raise
-            except BaseException as error:  # noqa: BLE001 - as in a real pool, the future has it
+            except (Exception, SystemExit) as error:  # noqa: BLE001 - as in a real pool, the future has it
                 future.set_exception(error)
 
         self._scheduler.spawn(self._scheduler.process, "pool", run)
