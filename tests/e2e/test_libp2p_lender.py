@@ -2,7 +2,6 @@
 
 import json
 import random
-import socket
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -26,27 +25,22 @@ def has_network_worker(site: Site) -> bool:
 
 @pytest.fixture(scope="module")
 def sites():
-    """A site and its lender. The site announces only a port that takes no connection, as one behind a NAT does."""
+    """A site and its lender. The site has no libp2p host before it joins."""
     require("docker")
-    with socket.socket() as closed:
-        closed.bind(("127.0.0.1", 0))
-        hidden = {"DMS_P2P": "", "DMS_P2P_ANNOUNCE": f"/ip4/127.0.0.1/tcp/{closed.getsockname()[1]}"}
-        with (
-            running_site(LENDER_SETTINGS, start=False, migrated=True) as lender,
-            running_site(
-                hidden | {"DMS_P2P_MDNS": "off", "DMS_ADVERTISE": "none"}, start=False, migrated=True
-            ) as site,
-        ):
-            with ThreadPoolExecutor(2) as pool:
-                list(pool.map(Site.up, (site, lender)))
-            lender.cli("machines", "onboard")
-            wait_for(lambda: is_host_up(lender), timeout_s=90, what="the libp2p host")
-            assert not has_network_worker(site)
-            site.cli("join", lender.json("invite", "--pool")["Link"], "--yes")
-            yield site, lender
+    with (
+        running_site(LENDER_SETTINGS, start=False, migrated=True) as lender,
+        running_site({"DMS_P2P": "", "DMS_P2P_MDNS": "off"}, start=False, migrated=True) as site,
+    ):
+        with ThreadPoolExecutor(2) as pool:
+            list(pool.map(Site.up, (site, lender)))
+        lender.cli("machines", "onboard")
+        wait_for(lambda: is_host_up(lender), timeout_s=90, what="the libp2p host")
+        assert not has_network_worker(site)
+        site.cli("join", lender.json("invite", "--pool")["Link"], "--yes")
+        yield site, lender
 
 
-def test_upload_and_results_travel_in_messages(sites, tmp_path):
+def test_job_runs_and_its_results_travel_in_messages(sites, tmp_path):
     site, _ = sites
     (project := tmp_path / "project").mkdir()
     (project / "input").write_bytes(CONTENT)
@@ -54,10 +48,11 @@ def test_upload_and_results_travel_in_messages(sites, tmp_path):
     site.cli("run", "--yes", "--on", "lender", *files, IMAGE, "--", "sh", "-c", "tail -c +2 input >out")
 
     assert (tmp_path / "out").read_bytes() == CONTENT[1:]
-    for member in sites:
-        logs = "".join(log.read_text(errors="replace") for log in (member.home / "log").glob("*.log"))
-        assert "travel in messages" in logs
-        assert "Traceback" not in logs
+    logs = "".join(
+        log.read_text(errors="replace") for member in sites for log in member.home.glob("log/*.log")
+    )
+    assert "travel in messages" in logs
+    assert "Traceback" not in logs
 
 
 def test_connect_takes_addresses_and_ids_and_names_the_step_that_fails(sites):

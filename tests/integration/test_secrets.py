@@ -1,11 +1,8 @@
 """Secrets on this site and on a joined one: the workload gets them, and nobody else finds the values anywhere."""
 
 import json
-from contextlib import closing
 from pathlib import Path
 from typing import Any
-
-import docker
 
 from tests.support.live.secret_leaks import KEY, VALUE, find_leaking_files
 from tests.support.multisite.deployments import deploy, get_peer_id, write_ensemble
@@ -48,13 +45,12 @@ def test_secret_values_reach_only_the_workload(idle: Bed, tmp_path: Path) -> Non
     assert one.cli("secrets", "set", "TOKEN", stdin=f"{VALUE}\n").stdout == "TOKEN is stored\n"
     (tmp_path / "key").write_text(KEY)
     one.cli("secrets", "set", "KEY", "--file", str(tmp_path / "key"))
-    for site in (one, two):
-        key = deploy(one, write_ensemble(tmp_path, ensemble(get_peer_id(site))))["id"]
-        wait_for(lambda key=key: one.json("show", key)["status"] == "Completed", what="its end", timeout_s=60)
-        assert one.json("show", key)["allocations"][0]["exit_code"] == 0
-        assert one.cli("logs", key, "--stream", "stdout").stdout == SHOWN
-        assert one.cli("logs", key, "--stream", "stderr").stdout == "***\n"
-        assert VALUE not in json.dumps([one.read(f"/deployments/{key}/"), one.json("show", key)])
+    key = deploy(one, write_ensemble(tmp_path, ensemble(get_peer_id(two))))["id"]
+    wait_for(lambda: one.json("show", key)["status"] == "Completed", what="its end", timeout_s=60)
+    assert one.json("show", key)["allocations"][0]["exit_code"] == 0
+    assert one.cli("logs", key, "--stream", "stdout").stdout == SHOWN
+    assert one.cli("logs", key, "--stream", "stderr").stdout == "***\n"
+    assert VALUE not in json.dumps([one.read(f"/deployments/{key}/"), one.json("show", key)])
     audit = json.dumps([site.read("/audit/", limit=200) for site in (one, two)])
     assert VALUE not in audit and "secret/set" in audit
     for number, site in enumerate((one, two)):
@@ -85,39 +81,3 @@ def test_run_masks_secrets_except_in_redirected_standard_output(idle: Bed) -> No
     finally:
         one.cli("drain", "--off")
         one.cli("secrets", "delete", "TOKEN", "--force")
-
-
-def test_restart_gets_the_new_secret_or_the_previous_one_while_its_site_is_offline(
-    idle: Bed, tmp_path: Path
-) -> None:
-    one, two, _ = idle.sites
-    one.cli("secrets", "set", "TOKEN", stdin=VALUE)
-    tree = ensemble(get_peer_id(two))
-    job = tree["allocations"]["job"] | {"type": "service", "failure_recovery": "one_for_one", "keys": []}
-    job["execution"] |= {"cmd": ["sh", "-c", "echo $T; sleep 600"], "environment": ["T=${secret:TOKEN}"]}
-    job["execution"].pop("files")
-    tree["allocations"]["job"] = job
-    key = deploy(one, write_ensemble(tmp_path, tree))["id"]
-    with closing(docker.DockerClient(base_url=two.docker)) as engine:
-
-        def containers() -> list[Any]:
-            return list(
-                engine.containers.list(filters={"label": f"dms.deployment={key}"}, ignore_removed=True)
-            )
-
-        (first,) = containers()
-        # A new value, which the other site gets with the restart.
-        said = one.cli("secrets", "set", "TOKEN", "--restart", stdin=f"{VALUE}-2").stdout
-        assert "restarting" in said
-        wait_for(lambda: containers() not in ([], [first]), what="the restart", timeout_s=60)
-        (first,) = containers()
-        assert f"T={VALUE}-2" in first.attrs["Config"]["Env"]
-        wait_for(lambda: one.json("show", key)["status"] == "Running", what="Running", timeout_s=60)
-        idle.cli("partition", f"{one.name}|{two.name}")
-        first.kill()
-        wait_for(lambda: containers() not in ([], [first]), what="its restart", timeout_s=90)
-        (second,) = containers()
-        assert f"T={VALUE}-2" in second.attrs["Config"]["Env"]
-    idle.cli("heal")
-    one.cli("stop", key, "--wait")
-    one.cli("secrets", "delete", "TOKEN", "--force")

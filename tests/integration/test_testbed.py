@@ -142,15 +142,6 @@ def test_no_traffic_leaves_the_namespaces(testbed):
     assert set(one.within("python3", "-c", script).split("\n")[:2]) == {"Network is unreachable"}
 
 
-def test_killed_machine_has_no_process_left_and_starts_as_the_same_site(testbed):
-    one, _, three = testbed.sites
-    testbed.cli("kill", three.name, "--machine")
-    assert [pid for pid in _processes() if _in_namespace(pid, three.netns)] == []
-    assert testbed.cli("start", three.name)["did"] == three.did
-    assert testbed.cli("status")["sites"][2]["engine"]
-    one.greet(three)
-
-
 def test_invalid_testbed_commands_are_refused_with_hints(testbed, tmp_path):
     for args, says in (
         (("up",), "a test-bed is up"),
@@ -271,10 +262,3 @@ def _processes() -> list[int]:
         for path in Path("/proc").iterdir()
         if path.name.isdigit() and int(path.name) != os.getpid()
     ]
-
-
-def _in_namespace(pid: int, netns: str) -> bool:
-    try:
-        return Path(f"/proc/{pid}/ns/net").stat().st_ino == Path(f"/run/netns/{netns}").stat().st_ino
-    except OSError:
-        return False

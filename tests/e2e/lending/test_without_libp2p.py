@@ -24,7 +24,12 @@ def test_all_read_behaviors_without_arguments_work_without_a_libp2p_host(sites):
     behaviors.remove("/dms/node/deployment/update/plan")  # it needs one of two members
     behaviors.remove("/public/callback")  # only another site can be called back
     routes = json.loads((ROOT / "docs" / "openapi.json").read_text())["paths"]
-    lists = [path for path, methods in routes.items() if "get" in methods and "{" not in path]
+    lists = [
+        path
+        for path, methods in routes.items()
+        if "get" in methods
+        and not any(parameter.get("required") for parameter in methods["get"].get("parameters", ()))
+    ]
     lists.remove("/api/v1/comparison/")  # it needs one of two parameters
     headers = {"Authorization": f"Bearer {lender.token}"}
     trust = ssl.create_default_context(cafile=lender.home / "tls" / "certificate.pem")
