@@ -12,6 +12,9 @@ import httpx
 import psycopg
 import pytest
 
+from capabilities.key.rules import keystore
+from capabilities.key.rules.did import encode_did_key
+from dmsweb.home import Home
 from dmsweb.launch.hosts.kit import FILES
 from dmsweb.testbed.rules.plan import MACHINE, PORT
 from dmsweb.testbed.state import require_running_testbed
@@ -123,8 +126,17 @@ def list_container_ids(cluster):
     }
 
 
+def list_stored_dids(host):
+    passphrase = Home(host.home).get_passphrase()
+    keys = (
+        keystore.unseal_key(keystore.read_keystore(path), passphrase)
+        for path in host.home.glob("key/dms.json*")
+    )
+    return [encode_did_key(key.public) for key in keys]
+
+
 def find_site_secrets(host):
-    return [name for name in (*FILES, "key/dms.json", "secrets/cli-token") if (host.home / name).exists()]
+    return [name for name in (*FILES, "secrets/cli-token") if (host.home / name).exists()]
 
 
 @pytest.fixture(scope="module")
@@ -234,6 +246,8 @@ def test_host_that_hands_over_and_leaves_keeps_no_secret_of_the_site(cluster):
     wait_for(lambda: cluster.get_leader() is not former, timeout_s=AWAY_MAX_S, what="another leader")
     cluster.wait_until_whole()
     assert "secrets/site" in find_site_secrets(former)
+    assert cluster.hosts[0].did in list_stored_dids(former)
 
     assert "is deleted" in former.cli("worker", "leave", "--yes").stdout
     assert find_site_secrets(former) == []
+    assert cluster.hosts[0].did not in list_stored_dids(former)
