@@ -1,5 +1,6 @@
 """A database of another release or of another home is refused before anything is written."""
 
+import json
 import os
 from contextlib import nullcontext
 from unittest.mock import patch
@@ -14,7 +15,7 @@ from capabilities.key import custody
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import get_release_version
-from dmsweb.database import record
+from dmsweb.database import record, schema
 from dmsweb.home import Home
 from dmsweb.launch.processes import members, table
 from dmsweb.setup import web
@@ -35,6 +36,10 @@ pytestmark = [
 def home(settings, tmp_path):
     """A prepared home, with the tests' database."""
     settings.DMS_HOME = Home(tmp_path / "home")
+    settings.DMS_HOME.create()
+    # Without this record, `prepare` would load all migrations.
+    applied = {"fingerprint": schema.hash_migration_files(), "applied": schema.count_applied_migrations()}
+    settings.DMS_HOME.path(*schema.RECORD).write_text(json.dumps(applied))
     selectors.clear_context_cache()
     custody.clear_key_cache()
     prepare(lambda text: None, admin=False)
