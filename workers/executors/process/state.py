@@ -106,6 +106,9 @@ class ExecutionFolder:
 
     def remove(self) -> None:
         """Remove the folder with everything that the workload wrote, whatever its permissions."""
+        # The request must outlast the workload's files: without it, nobody resumes an interrupted removal.
+        for folder in self.path.glob("*/"):
+            remove_folder(folder)
         remove_folder(self.path)
 
 
