@@ -59,9 +59,13 @@ def nothing_is_left(site: Site, *deployments: str) -> None:
     for deployment in deployments:
         assert operations.list_containers(deployment) == []
         wait_for(partial(operations.no_network, site, deployment), what=f"no network of {deployment}")
-    # Now and then the worker makes a sandbox only to see that it can: that one is no deployment's.
-    folders = (site.home / "work" / "process").glob("*/*")
-    assert [folder for folder in folders if folder.parent.name != "probe"] == []
+    # Earlier modules have used the same site, and have killed its worker while it removed sandboxes.
+    executions = {
+        allocation["execution_id"]
+        for deployment in deployments
+        for allocation in operations.get_deployment_info(site, deployment)["Allocations"]
+    }
+    assert [folder for folder in site.home.glob("work/process/*/*") if folder.name in executions] == []
 
 
 def starting(site: Site, deployment: str) -> bool:

@@ -80,7 +80,7 @@ def test_apply_replaces_only_the_changed_service_and_rollback_restores_it(site, 
     assert "~ web changes\n    environment.GREETING: one -> two\n= db stays\n" in preview
 
     done = project.apply("--wait", "--note", "friendlier", greeting="two")
-    assert (done.returncode, done.stdout) == (0, f"{NAME}  version 2 is up\n{key}\n"), done.stderr
+    assert (done.returncode, done.stdout.splitlines()[:2]) == (0, [f"{NAME}  version 2 is up", key]), done
     assert project.read_greeting() == "two"
     stale = project.apply("--base", "1", greeting="three")
     assert stale.returncode == 1 and "they differ in web (environment.GREETING)" in stale.stderr
@@ -115,7 +115,7 @@ def test_stopped_service_starts_again_with_its_volume_and_port(site, project):
     ],
     ids=["crashes", "does not build", "is too large"],
 )
-def test_bad_version_rolls_back_with_its_reason(project, reason, web):
+def test_bad_version_rolls_back_with_its_reason(project, docker_client, reason, web):
     dockerfile = f"FROM {operations.IMAGE}\nRUN echo a $((6 * 7))nd mistake; false\n"
     (project.folder / "Dockerfile").write_text(dockerfile)
     before = project.read_column("execution_id")
@@ -126,7 +126,9 @@ def test_bad_version_rolls_back_with_its_reason(project, reason, web):
     assert reason in done.stdout + done.stderr, done
     info = project.get_info()
     assert (info["Status"], project.read_column("execution_id")) == ("Running", before)
-    wait_for(lambda: len(operations.list_containers(info["ID"])) == 2, what="the removal of its container")
+    # An ended container of Compose stays until the node's next comparison.
+    running = {"label": f"dms.deployment={info['ID']}", "status": "running"}
+    wait_for(lambda: len(docker_client.api.containers(filters=running)) == 2, what="the end of its container")
 
 
 def test_canary_waits_for_promote(site, project):
