@@ -28,7 +28,7 @@ from deployments.spec.formats.bundle import MANAGED_VOLUMES
 from deployments.storage.volume.unnamed import VolumeBusyError
 from node.machine.rules.quantities import format_mebibytes
 from node.models import Node, Volume
-from node.volume.person_keys import split_person_key
+from node.volume.person_keys import extract_owner_folder, split_person_key
 from node.volume.rules import JOB_CACHE_VOLUME
 from node.volume.services import (
     DELETED_PREFIX,
@@ -264,8 +264,10 @@ def purge_deleted_volume(row: Volume) -> None:
         logger.warning("deleting volume %s: %s; the next turn tries again", row.name, error)
         return
     if row.owner and is_ended_site(row.owner):
-        with suppress(OSError):  # it has further volumes
-            folder.parent.rmdir()
+        # A person whose volumes were deleted during the agreement has left an empty folder, too.
+        for keeper_folder in folder.parents[1].glob(f"{extract_owner_folder(folder.parent.name)}*"):
+            with suppress(OSError):  # it has further volumes
+                keeper_folder.rmdir()
     delete_volume_row(row)
 
 

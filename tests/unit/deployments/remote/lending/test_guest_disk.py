@@ -1,6 +1,7 @@
 """The results of guests count against the offer, and a clean-up takes only what an ended site has left."""
 
 import pytest
+from django.conf import settings
 from django.utils import timezone
 
 from capabilities.models import Identity
@@ -12,8 +13,10 @@ from node.machine.rules.succession import Claimant, LedgerHolder
 from node.machine.services.balance import compute_free_capacity, load_ledger_account
 from node.machine.services.ledger import ledger
 from node.models import GuestOutput, Image, Node, Peer, Volume
+from node.volume.services import DELETED_PREFIX
 from tests.support.deployments import factories
 from workers.storage.volume.disk_pools import RealDisk, measure_disk_pools
+from workers.storage.volume.services import purge_deleted_volume
 
 pytestmark = [pytest.mark.django_db, pytest.mark.ci]
 GIB = 1 << 30
@@ -97,3 +100,17 @@ def test_cleanup_requires_a_name_that_matches_exactly_one_ended_site() -> None:
     assert require_ended_site("lab") == first
     make_guest("lab", "did:key:zOther")
     assert (find_refusal("lab"), require_ended_site(first.did)) == ("ambiguous_name", first)
+
+
+def test_last_volume_of_an_ended_site_takes_the_empty_folders_of_its_people_along(node: Node) -> None:
+    name = f"{DELETED_PREFIX}1"
+    volume = Volume.objects.create(
+        node=node, owner=make_guest("lab"), folder="lab", name=name, delete_wanted=True
+    )
+    volumes = settings.DMS_HOME.root / "work/volumes"
+    for folder in (f"lab/{name}", "lab-bob", "other-ann"):
+        (volumes / folder).mkdir(parents=True)
+
+    purge_deleted_volume(volume)
+
+    assert [(volumes / folder).exists() for folder in ("lab", "lab-bob", "other-ann")] == [False, False, True]
