@@ -316,3 +316,14 @@ def test_container_is_removed_if_its_network_cannot_be_created(
 def test_container_and_network_names_differ_between_nodes() -> None:
     assert container.format_container_name("did:a", "x") != container.format_container_name("did:b", "x")
     assert network.format_network_name("did:a", "x") != network.format_network_name("did:b", "x")
+
+
+def test_network_removal_is_retried_if_a_container_joins_meanwhile(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The engine refuses twice, although the look between the two tries has found no container."""
+    rig.start("sleep", "600")
+    monkeypatch.setattr("workers.network.bridges.NetworkPool._disconnect_stale_endpoints", lambda *_: True)
+    with pytest.raises(ExecutorError, match="in use: .*; no execution is in it") as refusal:
+        rig.docker.remove_deployment(rig.deployment)
+    assert refusal.value.transient

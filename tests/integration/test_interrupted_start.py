@@ -6,6 +6,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from tests.support.require import ROOT
@@ -17,6 +18,11 @@ import sys
 from pathlib import Path
 from dmsweb.launch.environment import ensure_requirements
 ensure_requirements(Path(sys.argv[1]), Path(sys.argv[2]), "requirements.txt")
+"""
+RUN_SLOW_STEP = """
+from pathlib import Path
+from dmsweb.launch.environment import _run_creation_step
+_run_creation_step(Path(), "sleep", "600")
 """
 
 
@@ -68,3 +74,20 @@ def test_start_killed_while_installing_python_packages_does_not_block_the_next(t
     assert len([text for text in said if "waiting for another start" in text]) == 1
     assert len([text for text in said if "installing 1 locked" in text]) == 1
     subprocess.run([folder / "bin" / "python", "-c", f"import {PACKAGE}"], check=True)
+
+
+def test_installing_process_ends_with_the_killed_start() -> None:
+    """The real steps are so short that they would end in time by themselves."""
+    with begin([sys.executable, "-c", RUN_SLOW_STEP], ROOT) as start:
+        children = Path(f"/proc/{start.pid}/task/{start.pid}/children")
+
+        def is_step_running() -> bool:
+            return any(
+                Path(f"/proc/{pid}/comm").read_text() == "sleep\n" for pid in children.read_text().split()
+            )
+
+        try:
+            kill_when(is_step_running, start)
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(start.pid, signal.SIGKILL)

@@ -259,3 +259,10 @@ def test_sweep_takes_back_a_folder_and_deletes_it_with_the_upload(
     shutil.rmtree(project.store.root)
     rig.docker.projects.sweep()
     assert not project.list_kept_files() and not any((rig.home / "work/projects").iterdir())
+
+
+def test_build_files_are_always_new_so_that_uv_builds_todays_sources(project: Project) -> None:
+    (project.folder / "src" / "pyproject.toml").touch()
+    project.run()
+    project.run()
+    assert project.sent == {"src/pyproject.toml"}

@@ -3,16 +3,17 @@
 import os
 import shutil
 import subprocess
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from datetime import timedelta
 from pathlib import Path
-from unittest.mock import DEFAULT, patch
+from unittest.mock import DEFAULT, Mock, patch
 
 import pytest
 from django.conf import settings
 from django.utils import timezone
 
 from capabilities.services import ensure_user_identity
+from deployments.access.worker_interfaces import OpenFailedError
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Transfer, VolumeBackup
 from deployments.placement.quota.services import set_quota
@@ -392,3 +393,20 @@ def test_volume_that_keeps_changing_during_its_backup_is_reported(
     Snapshot.objects.all().delete()
     sync_snapshot_rows(open_site_repository().list_snapshots(), listed_at=timezone.now())
     assert ("changed while" in Snapshot.objects.get().incomplete) == is_reported
+
+
+def test_backup_outlasts_a_late_answer_to_its_pause(
+    site: VolumeSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(snapshots, "BUSY_RETRY_S", 0)
+    site.volume("data")
+    (site.folder("data") / "notes").write_text("precious")
+    writer = Mock(wishes=Mock(pause=True, command=None))
+    pause = Mock(side_effect=[OpenFailedError("no_answer", "the machine did not answer"), nullcontext()])
+    monkeypatch.setattr(snapshots, "list_volume_writers", lambda _: [writer])
+    monkeypatch.setattr(snapshots, "_pause_writers", pause)
+
+    (outcome,) = back_up_volumes(list(Volume.objects.all()), reason="schedule")
+
+    assert (outcome.fault, pause.call_count) == ("", 2)
+    assert outcome.snapshot

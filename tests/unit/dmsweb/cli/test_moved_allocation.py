@@ -324,3 +324,8 @@ def test_deleting_takes_all_versions_and_instances_and_leaves_a_tombstone_of_eac
         moved.id: moved.new.node.name,
         f"{moved.id}~1": moved.old.node.name,
     }
+
+
+def test_start_names_the_allocations_of_a_deployment_that_was_never_placed(people: Any, dms: Any) -> None:
+    people.deploy(status="Failed")
+    assert "starting hello of of-bob\n" in dms(control.start, "of-bob")

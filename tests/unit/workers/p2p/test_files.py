@@ -58,3 +58,20 @@ def test_file_limit_is_raised_to_the_maximum_and_connections_stay_below_it(monke
     monkeypatch.setattr(resource, "getrlimit", lambda which: (256, 512))
     monkeypatch.setattr(resource, "setrlimit", lambda which, limit: None)
     assert files.raise_connection_limit() == 256
+
+
+def test_control_response_may_have_the_scores_of_a_large_network(tmp_path):
+    scores = {f"peer{number}": "e" * 150 for number in range(20_000)}
+
+    async def respond(head, body):
+        return {"scores": scores}, body
+
+    async def ask_for_scores():
+        async with trio.open_nursery() as nursery:
+            await nursery.start(answering.serve_control_socket, tmp_path / "s", respond)
+            ask = functools.partial(HostControlClient(tmp_path / "s").ask, {"ask": "scores"}, timeout_s=20.0)
+            head, _ = await trio.to_thread.run_sync(ask)
+            nursery.cancel_scope.cancel()
+        return head
+
+    assert trio.run(ask_for_scores) == {"scores": scores}
