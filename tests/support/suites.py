@@ -61,8 +61,6 @@ def _is_wanted(item: pytest.Item, selected: str) -> bool:
         return False
     if on_postgresql() and ("sqlite" in markers or not _uses_database(item)):
         return False
-    if ENGINE_VARIABLE in os.environ and "any_engine" in markers:
-        return False
     # `-m` alone would also select a test that overrules its module's marker.
     return selected not in SUITES or selected == next(name for name in markers if name in SUITES)
 
