@@ -245,3 +245,14 @@ def test_fetched_code_repeats_a_job_with_its_versions(site: Site, project: Path)
     assert subprocess.run(["sh", "-c", repeat], env=environment, check=False).returncode == 3
     assert (project.parent / "then/out/result").read_text() == "1.0 5 data/set"
     assert "no empty folder" in site.cli("deployments", "cp", "--code", "twice", ".", check=False).stderr
+
+
+def test_schedule_runs_a_script(site: Site, project: Path) -> None:
+    site.cli("run", "--name", "nightly", "--schedule", "0 3 1 1 *", "--results", "out", "train.py")
+    try:
+        run_id = site.cli("schedules", "run", "nightly").stdout.split()[0]
+        site.cli("deployments", "wait", run_id, "--attach", "--results", "out")
+    finally:
+        site.cli("schedules", "delete", "nightly")
+
+    assert (project / "out/result").read_text() == "1.0 -"

@@ -133,6 +133,20 @@ def test_revoked_token_is_refused_by_its_running_server(site, computer, box):
     assert b"token" in computer.run("ssh", "box.dms", "true", code=255).stderr
 
 
+def test_logout_ends_an_idle_server(site, computer, box):
+    SavedLogin(site.url, site.ask("/dms/token/new", Name="leaving")["Token"]).save(
+        Home(computer.folder / "laptop")
+    )
+    computer.environment[CHECK] = "0.5"
+    server, path = start_server(computer)
+
+    computer.run("dms", "logout")
+
+    wait_for_end(computer, server)
+    assert not path.exists()
+    assert b"site" in computer.run("ssh", "box.dms", "true", code=255).stderr
+
+
 def test_unused_server_ends(computer, box):
     computer.environment |= {CHECK: "0.5", IDLE: "1"}
     computer.run("ssh", "box.dms", "true")

@@ -41,6 +41,17 @@ services:
         leave_out: [/live]
 volumes: {live: {name: live}, export: {name: export}}
 """
+FAILING_DUMP = """name: bank
+services:
+  db:
+    image: dms.local/base:1
+    init: true
+    command: sleep 9999
+    environment: {VERSION: first}
+    volumes: ["rows:/rows"]
+    x-dms: {backup: {command: "exit 3"}}
+volumes: {rows: {name: rows}}
+"""
 
 
 @pytest.fixture(scope="module")
@@ -133,6 +144,18 @@ def test_sleeping_database_wakes_for_its_dump_and_sleeps_again(site: Site, tmp_p
     site.cli("volumes", "restore", "export", "--as", "export-back", "--wait", timeout_s=WAIT_S)
     assert next(site.home.glob("work/volumes/*/export-back/entries")).read_text() == "latest\n"
     site.cli("delete", "ledger", "--stop", "--volumes", "--yes")
+
+
+def test_failing_backup_command_keeps_a_change_from_being_applied(site: Site, tmp_path: Path) -> None:
+    (file := tmp_path / "compose.yaml").write_text(FAILING_DUMP)
+    site.cli("apply", "-f", str(file), "--wait", timeout_s=WAIT_S)
+    file.write_text(FAILING_DUMP.replace("first", "second"))
+
+    refused = site.cli("apply", "-f", str(file), "--wait", "--backup", timeout_s=WAIT_S, check=False)
+
+    assert refused.returncode and "exit code 3" in refused.stderr
+    assert site.cli("exec", "bank", "db", "--", "sh", "-c", "echo $VERSION").stdout == "first\n"
+    site.cli("delete", "bank", "--stop", "--volumes", "--yes")
 
 
 def test_unmounted_disk_and_lost_snapshot_are_reported(site: Site, repository: Path) -> None:

@@ -9,6 +9,7 @@ from docker.errors import APIError
 
 from deployments.rules.ports import PortBinding
 from deployments.spec.ensemble.model import KeySpec
+from workers.executors.base import ExecutorError
 from workers.executors.docker.launch import ContainerLaunch
 from workers.executors.order import Mount
 from workers.storage.secret.keys import SSH, build_key_copies
@@ -81,6 +82,15 @@ def test_volumes_keep_their_files_and_modes_also_behind_a_link(rig, image, tmp_p
         ran(rig, attempt(rig, number, script, params={"image": image}, mounts=mounts)) for number in (1, 2)
     ]
     assert (said, volume.stat().st_mode & 0o777) == (["3\n", "5\n"], 0o777)
+
+
+def test_a_start_that_fails_leaves_the_old_container(rig):
+    ran(rig, attempt(rig, 1))
+    with socket.create_server(("127.0.0.1", 0)) as taken, pytest.raises(ExecutorError, match="in use"):
+        rig.docker.start(attempt(rig, 2, port=taken.getsockname()[1]))
+    with pytest.raises(ExecutorError, match="more than its disk"):
+        rig.docker.start(attempt(rig, 3, disk_bytes=1))
+    assert ran(rig, attempt(rig, 4)) == "2\n"
 
 
 def die(*_):

@@ -20,6 +20,7 @@ from tests.integration.docker_registry import (
     Registry,
     push,
     run_registry,
+    write_docker_config,
 )
 from tests.integration.docker_rig import Rig
 from tests.support.engine import is_podman
@@ -95,6 +96,19 @@ def test_build_cache_is_used_only_by_its_owner(rig: Rig, build: Build, docker_cl
     assert again[1:] == first
 
 
+def test_leftovers_of_a_failed_build_are_private_and_counted_to_their_owner(
+    rig: Rig, build: Build, docker_client: DockerClient
+) -> None:
+    word = uuid.uuid4().hex
+    request = build(f"FROM {REFERENCE}\nCOPY a.txt /a.txt\nLABEL left={word}\nCOPY none /\n")
+    with pytest.raises(ExecutorError, match="none"):
+        rig.docker.start(request)
+    (left,) = docker_client.images.list(filters={"label": f"left={word}"})
+    assert is_hidden(rig, str(left.id))
+    (seen,) = [one for one in rig.docker.stock.list_images() if one.image_id == left.id]
+    assert seen.brought and seen.brought.owner == request.owner_did
+
+
 @pytest.fixture(scope="module")
 def closed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Registry]:
     with run_registry(tmp_path_factory.mktemp("closed"), auth=True) as made:
@@ -156,6 +170,43 @@ def test_privately_pulled_image_is_protected_before_its_record_is_written(
     assert "is on this machine" in refusal(rig, private).detail
 
 
+def test_pull_cannot_expose_an_image_built_locally_for_another_user(
+    rig: Rig, build: Build, private: str, docker_client: DockerClient
+) -> None:
+    step = steps_of(rig, docker_client, build(f"FROM {REFERENCE}\nCOPY a.txt /\nENV A=b\n", "true"))[1]
+    docker_client.api.tag(step, *parse_repository_tag(private))
+    list(docker_client.api.push(private, stream=True, auth_config=LOGIN))
+    if is_podman():  # it would delete the step with its name
+        api = docker_client.api
+        api.post(f"{api.base_url}/v4.0.0/libpod/images/{step}/untag").raise_for_status()
+    else:
+        docker_client.api.remove_image(private)
+    with pytest.raises(ExecutorError, match="built here for another"):
+        pull(rig, private)
+    # The containerd store deletes an image with its last name.
+    assert not [one for one in docker_client.images.list(all=True) if one.id == step and one.tags]
+    assert is_hidden(rig, step)
+
+
+def test_offer_of_all_images_covers_a_manually_pulled_one_unless_it_may_be_private(
+    rig: Rig, closed: Registry, private: str, docker_client: DockerClient, tmp_path: Path, settings: Any
+) -> None:
+    settings.GUEST_REGISTRIES = [closed.host]
+    image = docker_client.images.pull(private, auth_config=LOGIN)
+    names = (private, image.attrs["RepoDigests"][0], str(image.id))
+    pull(rig, private, pull_policy="always")  # which must not make it one person's
+    assert refusal(rig, private, **GUEST).cause is Cause.IMAGE_UNAUTHORIZED
+    offered = GUEST | {"allowances": frozenset({"images"})}
+    for said in names:
+        rig.docker.stock.pull(rig.request(params={"image": said}, owner_did=STRANGER, **offered))
+    write_docker_config(tmp_path / "docker", closed.host, "user", "secret")
+    for said in names[:2]:
+        assert refusal(rig, said, **offered).cause is Cause.IMAGE_UNAUTHORIZED
+    assert is_hidden(rig, str(image.id), **offered)
+    (tmp_path / "docker" / "config.json").write_text("{damaged")
+    assert refusal(rig, private, **offered).cause is Cause.IMAGE_UNAUTHORIZED
+
+
 @pytest.fixture
 def public(tmp_path: Path, settings: Any) -> Iterator[Registry]:
     """A registry without logins, which guests may use."""
@@ -197,7 +248,7 @@ def test_guest_runs_a_manually_built_image_only_if_it_is_offered(
         rig.docker.prepare(again)
 
 
-@pytest.mark.parametrize("text", [f"FROM {REFERENCE}\nCOPY --from={{}} /bin /stolen\n"])
+@pytest.mark.parametrize("text", ["FROM {}\n", f"FROM {REFERENCE}\nCOPY --from={{}} /bin /stolen\n"])
 def test_build_of_a_guest_cannot_read_an_image_that_is_not_offered(
     rig: Rig, build: Build, thesis: str, text: str
 ) -> None:

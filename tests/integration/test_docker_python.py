@@ -1,8 +1,10 @@
 """The real uv installs a job's packages in its container, from an index in the same network."""
 
 import shutil
+import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import patch
 
@@ -10,10 +12,12 @@ import pytest
 
 from tests.integration.docker_rig import Rig
 from tests.integration.python_machine import INDEX_URL, Machine, start_machine
+from tests.support.folders import write_files
 from tests.support.python_jobs import publish_wheel
 from tests.support.services import wait_for
 from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.executors.docker.rules.container import format_container_name
+from workers.executors.order import Mount
 
 SHOW_ALPHA = "import alpha; print(alpha.VERSION)"
 UV_BUILD = '[build-system]\nrequires = ["uv_build"]\nbuild-backend = "uv_build"\n'
@@ -81,6 +85,43 @@ def test_each_kind_of_project_gets_its_packages_and_its_modules(machine: Machine
     pins, output = machine.run({**files, "src/lab/__init__.py": "print('lab')"}, "import lab", python=python)
 
     assert (pins.versions, output) == (versions, "lab")
+
+
+def test_package_from_git_keeps_its_commit(machine: Machine) -> None:
+    files = {"requirements.txt": "-e git+file:///repository#egg=tools\n-r more.txt", "more.txt": "beta"}
+    repository = machine.folder / "repository"
+
+    def commit_module(word: str) -> None:
+        pyproject = f'[project]\nname = "tools"\nversion = "1"\n{UV_BUILD}'
+        write_files(repository, {"pyproject.toml": pyproject, "src/tools/__init__.py": f"print('{word}')"})
+        git = ["git", "-c", "user.name=a", "-c", "user.email=a@example.org"]
+        for words in (["init"], ["add", "."], ["commit", "-m", word]):
+            subprocess.run([*git, *words], cwd=repository, check=True, capture_output=True)
+
+    def run_job(**changes):
+        request = machine.build_request(files, "python", "-c", "import tools", **changes)
+        return machine.finish(replace(request, mounts=(*request.mounts, Mount(repository, "/repository"))))
+
+    commit_module("first")
+    pins, _ = run_job()
+    commit_module("second")
+    shutil.rmtree(machine.cache)
+
+    assert run_job(pins=pins) == (pins, "first")
+    assert run_job()[1] == "second"
+
+
+def test_index_with_a_password_works_and_the_cache_does_not_keep_it(machine: Machine) -> None:
+    (machine.index / "password").touch()
+    files = {"requirements.txt": "--extra-index-url http://ann:${TOKEN}@index:8000/\nbeta"}
+    request = machine.build_request(files, "true", environment=["TOKEN=open-sesame"])
+    variables = tuple(entry for entry in request.workload.environment if "DEFAULT_INDEX" not in entry)
+    files_only = replace(request.workload, environment=(*variables, "UV_DEFAULT_INDEX=file:///tmp"))
+
+    assert machine.finish(replace(request, workload=files_only))[0].versions == {"beta": "1.0"}
+    assert not [
+        path for path in machine.cache.rglob("*") if path.is_file() and b"sesame" in path.read_bytes()
+    ]
 
 
 def test_local_package_is_built_from_todays_files(machine: Machine) -> None:

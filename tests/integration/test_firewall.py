@@ -34,6 +34,7 @@ from tests.integration.firewall_rig import (
     OPEN,
     SEALED,
     GuardedRig,
+    create_place,
     kernel_without_inet_fib,
     make_dial_command,
     node,
@@ -42,7 +43,7 @@ from tests.integration.firewall_rig import (
 from tests.support.engine_machines import BEYOND, INTERNET_NAME
 from tests.support.namespaces import MOCK_PORT, Namespace
 from tests.support.node.hardware import make_node
-from workers.executors.base import Cause, ExecutorError
+from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.images.base import REFERENCE
 from workers.network.firewall import rules, table, verifier
 from workers.network.firewall.firewall import FirewallFindings
@@ -274,6 +275,19 @@ def test_kernel_without_inet_fib_gets_a_table_for_each_ip_version(
     assert node.reached(app) == FAR
 
 
+def test_fallback_rules_for_older_kernels_block_the_same_targets(
+    node: GuardedRig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    genuine = rules.render_firewall_ruleset
+    monkeypatch.setattr(
+        rules,
+        "render_firewall_ruleset",
+        lambda *a, **named: genuine(*a, **named).replace("with icmpx", "with nonsense"),
+    )
+    assert node.reached(node.serve(GUEST)) == FAR
+    assert "reject" not in node.rules()
+
+
 def test_verification_notices_a_leak_and_leaves_nothing(
     node: GuardedRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -335,3 +349,28 @@ def test_removed_table_notifies_the_owner_and_stops_guests_only_if_reloading_fai
             node.serve(GUEST)
     watch.poll(row)
     assert get_firewall_status(row).state is Standing.HOLDS and node.reached(node.serve(GUEST)) == FAR
+
+
+def test_guest_that_is_started_after_a_reboot_reaches_nothing_until_the_rules_are_back(
+    tmp_path: Path,
+) -> None:
+    with create_place() as own:
+        machine, node = own.machine, GuardedRig(tmp_path, own)
+
+        def start_by_hand(execution_id: str) -> set[str]:
+            # The engine restarts no guest.
+            assert node.docker.inspect(execution_id).state is ExecutionState.EXITED
+            (container,) = machine.client.containers.list(
+                True, filters={"label": f"dms.execution={execution_id}"}
+            )
+            container.start()
+            return node.reached(execution_id)
+
+        app, unlatched = node.serve(GUEST), node.serve(OPEN, deployment="control")
+        node.docker.set_egress("control", GUEST)
+
+        machine.reboot()
+
+        assert start_by_hand(app) == set() and not own.on_lan.arrivals
+        assert start_by_hand(unlatched) >= {*FAR, "router", "private"}
+        assert node.reached(node.serve(GUEST, "next")) == node.reached(app) == node.reached(unlatched) == FAR

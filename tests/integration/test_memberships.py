@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from deployments.access.subnet.rules.wire import NetworkPlan
 from deployments.lifecycle.allocation.rules.names import InstanceNames
 from deployments.spec.ensemble.workload.model import KEEP
 from deployments.spec.ensemble.workload.networks import Network
@@ -100,6 +101,28 @@ def test_named_networks_isolate_traffic_and_internet_names_across_two_machines(n
     for name in (INTERNET_NAME, "secret.app"):
         assert "REFUSED" in right.query_dns(db, name, right.get_router_address(db))
     assert INTERNET not in right.query_dns(db, INTERNET_NAME, ENGINE_RESOLVER)
+
+
+def test_dns_redirect_does_not_expose_loopback_to_neighbours(nodes: tuple[MemberNode, MemberNode]) -> None:
+    left, _ = nodes
+    web = left.serve("web")
+    left.join(make_subnet_plan(nodes, {"": left.join(NetworkPlan(generation=1)).holdings[0].segment.subnet}))
+    found = left.docker.inspect(web)
+    own = ("sh", "-c", "httpd -p 127.0.0.9:8081 -h /tmp/www")
+    assert left.docker.run_inside(web, own, timeout_s=20, max_bytes=100)[0] == 0
+    neighbour = left.docker.inspect(left.serve("neighbour"))
+
+    def within(pid: int, script: str) -> str:
+        return left.machine.inside.run("nsenter", "-t", str(pid), "-n", "sh", "-c", script).strip()
+
+    within(
+        neighbour.pid, "sysctl -w net.ipv4.conf.all.route_localnet=1 && ip route del 127.0.0.0/8 table local"
+    )
+    within(neighbour.pid, f"ip route add 127.0.0.9 via {found.priv_addr}")
+    fetch = "timeout 2 busybox wget -qO- http://127.0.0.9:8081/ || true"
+    assert within(neighbour.pid, fetch) == ""
+    within(found.pid, "nft delete table ip dms_lookups")  # the control
+    assert within(neighbour.pid, fetch) == "web"
 
 
 def test_a_kept_container_does_not_wait_for_the_router_of_its_last_run(

@@ -20,7 +20,9 @@ from tests.support.executors.each_executor import executor, node
 from tests.support.executors.waiting import wait_until
 from tests.support.results import read_files
 from tests.support.resumed_jobs import (
+    TRAIN,
     build_job,
+    limit_results,
     read_output,
     run_attempt,
     start,
@@ -30,6 +32,7 @@ from workers.executors.docker import archive, host_files
 from workers.remote.results import AllocationResults
 from workers.storage.files import inputs
 from workers.storage.results import restoring
+from workers.storage.results.checkpoints import choose_checkpoint
 from workers.streams.log.storage import get_attempt_folder
 
 __all__ = ["executor", "node"]
@@ -226,3 +229,22 @@ def test_large_results_return_unchanged_with_and_without_the_engine(
     oldest, middle, newest = (get_attempt_folder(job, job.attempt) / "stderr.log").read_text().splitlines()
     assert oldest < middle < newest
     assert (sum(engine_bytes) < MIB) == is_direct
+
+
+def test_large_download_beside_whole_results_does_not_stop_a_job_from_continuing(node, monkeypatch):
+    limit_results(monkeypatch)
+    owner = factories.make_owner()
+    job = build_job(owner, f"head -c 2000000 /dev/zero > data; {TRAIN}", keep_changes="/work")
+    deployment = factories.submit_ensemble(node, owner, job)
+    assert "1 file of /work is missing" in run_attempt(deployment).results_versions.get().record.left_out[0]
+    assert read_output(start(deployment, resume=True)) == "found epoch0"
+
+
+def test_checkpoint_restores_the_results_by_path(node):
+    owner = factories.make_owner()
+    digest, note = choose_checkpoint(run_attempt(factories.submit_ensemble(node, owner, build_job(owner))))
+    successor = factories.submit_ensemble(node, owner, build_job(owner, results=["logs", "out"]))
+    deployment_advance(successor.pk)
+    successor.instances.update(checkpoint=digest)
+
+    assert (read_output(run_attempt(successor)), note) == ("found epoch0", None)

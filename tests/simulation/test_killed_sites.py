@@ -8,6 +8,7 @@ from deployments.models import Job
 from tests.support.simulation.ensembles import make_job, make_service
 
 REDEPLOY = {"failure_recovery": "redeploy"}
+INSTANCE = "SELECT 1 FROM deployments_allocation WHERE"
 
 
 @pytest.fixture
@@ -54,6 +55,30 @@ def test_service_runs_once_whichever_site_is_killed_in_a_phase(world, sites, vic
     service.wait_for("Completed")
     world.run_until(lambda: holds_nothing(pc))
     assert len(service.containers) == 1
+
+
+@pytest.mark.parametrize("victim", ["home", "standby"])
+def test_failover_ends_with_one_primary_whichever_site_is_killed(world, victim):
+    home, *lenders = world.add_pool(home={"cores": 0}, first={}, second={})
+    service = home.deploy(make_service(node={"redundancy": 1}))
+    service.wait_for("Running")
+    (primary,) = service.machines
+    (standby,) = (lender for lender in lenders if lender is not primary)
+    world.run_until(lambda: standby.database.query(f"{INSTANCE} desired = 'standby'"))
+    world.network.intercept("/dms/*", delay_s=0.2)
+
+    world.network.partition(primary)
+    world.run_until(lambda: home.database.query(f"{INSTANCE} round > 1 AND desired = 'run'"))
+    killed = home if victim == "home" else standby
+    killed.crash()
+    world.run_for(1)
+    killed.start()
+    world.network.heal()
+
+    world.run_until(lambda: service.status == "Running" and standby.engine.running)
+    world.run_until(lambda: primary.database.query(f"{INSTANCE} desired = 'standby'"))
+    old, new = service.containers
+    assert service.running == [new] and old.ended_at_s <= new.started_at_s
 
 
 def test_service_outlasts_its_lease_while_both_brokers_are_down(world, sites):

@@ -2,8 +2,9 @@
 
 import pytest
 
+from capabilities.config.numbers import NUMBERS
 from node.capability.rules.money import Rates
-from tests.support.simulation.ensembles import make_allocation, make_service
+from tests.support.simulation.ensembles import make_allocation, make_job, make_service
 
 CAPABILITY = "/dms/node/capability/set"
 PLAN = "/dms/node/deployment/plan"
@@ -126,3 +127,15 @@ def test_simultaneous_submissions_fill_both_sites_and_all_run(world):
 
     world.run_until(lambda: all(deployment.status == "Running" for deployment in deployments))
     assert [len(deployment.containers) for deployment in deployments] == [1] * 4
+
+
+def test_members_of_a_shared_pool_run_jobs_on_each_other_without_a_link(world):
+    founder, member, newcomer = (world.add_site(name) for name in ("founder", "member", "newcomer"))
+    founder.pool_with(member, Shared=True)
+    member.pool_with(newcomer, Shared=True)
+    world.run_for(2 * NUMBERS.gossip_round_s)
+
+    for site, lender in ((founder, newcomer), (newcomer, founder)):
+        job = site.deploy(make_job("echo ran", on=lender))
+        job.wait_for("Completed")
+        assert job.containers == lender.engine.history != []

@@ -221,19 +221,13 @@ def test_every_route_is_allowed_or_refused_according_to_the_access_matrix(
 
 @pytest.mark.sqlite  # what roles say is in no database
 @pytest.mark.django_db(databases="__all__")
-@pytest.mark.parametrize(
-    "who",
-    [
-        "anonymous",
-        "operator",
-        # They may do less than one of those two.
-        *(pytest.param(who, marks=pytest.mark.soak) for who in ("viewer", "stranger", "revoked")),
-    ],
-)
+@pytest.mark.parametrize("who", ["anonymous", "operator", "viewer", "stranger", "revoked"])
 def test_the_admin_is_for_administrators(scene: AccessScene, who: str) -> None:
     paths = [f"/{text}" for text in admin_paths()]
     assert len(paths) > 100
-    for path in paths:
+    # The others may do less than one of these two, so they try a sample.
+    step = 1 if is_soak() or who in {"anonymous", "operator"} else 20
+    for path in paths[::step]:
         answer = scene.clients[who].get(path)
         assert (answer.status_code, "/login/" in answer.get("Location", "")) == (302, True), path
     assert scene.clients["admin"].get("/admin/").status_code == 200

@@ -11,6 +11,7 @@ import pytest
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
 from deployments.rules.failures import build_failure_reason
+from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.template.library import SITE_TEMPLATES_FOLDER
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.common.progress import ERASE
@@ -54,6 +55,12 @@ def test_on_option_selects_the_machine_by_name(dms, machine, line):
     assert "this site knows gpu-pc" in dms(f"{line} typo", 125 if line.startswith("run") else 1)
     dms(f"{line} gpu-pc")
     assert machine.peer_id in Deployment.objects.get().source
+
+
+def test_run_passes_the_size_of_shared_memory_to_the_container(dms, machine):
+    dms("run -d --shm-size 100m mine")
+    ensemble = parse_ensemble(Deployment.objects.get().source).require_ensemble()
+    assert ensemble.allocations["main"].workload.shm_size == 100 << 20
 
 
 @pytest.mark.parametrize("verb", ["deploy", "apply"])

@@ -4,6 +4,7 @@ import ast
 import os
 import re
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ from hypothesis import strategies as st
 from tests.support.examples import count_examples
 from tests.support.folders import write_files
 from tests.support.require import ROOT
+from workers.executors.docker.python.installer import gpu_builds
 from workers.executors.docker.python.installer.gpu_builds import list_torch_backends, require_usable_gpu
 from workers.executors.docker.python.installer.job_environment import choose_progress_variables
 from workers.executors.docker.python.installer.project import Project
@@ -90,6 +92,23 @@ def test_framework_without_gpu_libraries_is_refused_unless_another_can_use_the_c
         require_usable_gpu(RTX_3070, {"jax": "0.7"}, tmp_path)
     (warning,) = require_usable_gpu(build_order("hip"), {"jax": "0.7", "torch": "2.9"}, tmp_path)
     assert warning.startswith("jax 0.7 cannot use the GPU")
+
+
+def test_start_needs_cuda_to_initialize_once_after_each_boot(tmp_path, monkeypatch):
+    def start(*, is_driver_working):
+        monkeypatch.setattr(gpu_builds, "_INITIALIZE_CUDA", f"raise SystemExit({not is_driver_working})")
+        return require_usable_gpu(replace(RTX_3070, cache=str(tmp_path)), {"torch": "2.9"}, tmp_path)
+
+    write_files(tmp_path, {"torch/version.py": "cuda = '12.8'", "boot": "first"})
+    monkeypatch.setattr(gpu_builds, "BOOT_ID", tmp_path / "boot")
+
+    with pytest.raises(InstallError, match="CUDA does not start"):
+        start(is_driver_working=False)
+    assert start(is_driver_working=True) == start(is_driver_working=False) == []
+
+    (tmp_path / "boot").write_text("second")
+    with pytest.raises(InstallError, match="CUDA does not start"):
+        start(is_driver_working=False)
 
 
 def test_rich_is_made_to_draw_in_a_log_only_for_lightning():

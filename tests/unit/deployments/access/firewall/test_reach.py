@@ -10,6 +10,7 @@ from deployments.access.firewall.rules import reroute_blocked_ports
 from deployments.access.firewall.selectors import compute_deployment_egress, compute_node_egresses
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation
+from deployments.storage.volume.download import VolumeDownload
 from node.firewall import addresses
 from node.firewall.addresses import is_local_interface_address, resolve_host_cached
 from node.firewall.rules.egress import Egress, FirewallOpening, FirewallVerification, Reach
@@ -61,6 +62,12 @@ def test_egress_none_also_blocks_addresses_allowed_by_the_owner(node):
     deployment = own(node, make_container_ensemble(egress="none"))
     update_firewall_rule(node, "own", reach="internet", allow=["10.1.0.0/16"], by=deployment.owner)
     assert reach(deployment, node) == ["nothing"]
+
+
+@pytest.mark.parametrize(("no_firewall", "expected"), [(False, "internet"), (True, "everything")])
+def test_download_into_a_volume_reaches_private_addresses_only_on_request(node, no_firewall, expected):
+    download = VolumeDownload(volume="data", source="https://example.org/data", no_firewall=no_firewall)
+    assert reach(own(node, download.build_ensemble()), node) == [expected]
 
 
 def test_accepted_failure_lifts_the_firewall_only_while_it_fails(node):
