@@ -132,7 +132,7 @@ PREPARING, COMMITTING, PROVISIONING, RUNNING, UPDATING, SHUTTING_DOWN, COMPLETED
 
 TERMINAL = frozenset({COMPLETED, FAILED})
 _AFTER_RESTART = frozenset({PREPARING, COMMITTING, PROVISIONING, RUNNING, UPDATING})
-# The changes of status that programs may see. The engine's property test holds it to them.
+# The changes of status that programs may see. The simulation's random search holds the engine to them.
 TRANSITIONS: Mapping[str, frozenset[str]] = MappingProxyType(
     {
         PREPARING: frozenset({COMMITTING, UPDATING, SHUTTING_DOWN, FAILED}),

@@ -35,7 +35,6 @@ def listens(address: str, port: int) -> bool:
         return link.connect_ex((address, port)) == 0
 
 
-@pytest.mark.ci
 @pytest.mark.usefixtures("public_ports")
 def test_two_ensemble_nodes_run_on_two_other_sites_and_are_cleaned_up(idle: Bed, tmp_path: Path) -> None:
     one, two, three = idle.sites

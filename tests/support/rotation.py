@@ -1,4 +1,4 @@
-"""Chooses by the run's seed which of several similar, slow cases a release runs. A soak runs them all."""
+"""Chooses which of several similar, slow cases a release runs. A soak runs them all."""
 
 from collections.abc import Callable, Sequence
 from typing import Any

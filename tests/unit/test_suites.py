@@ -6,15 +6,58 @@ import pytest
 
 from dmsweb.launch.bytecode import PACKAGES
 from tests.support import suites
-from tests.support.suites import CI, ENGINES, POSTGRESQL, QUICK, RELEASE, find_suites, get_module
+from tests.support.scheduling import USES_TESTBED
+from tests.support.suites import (
+    ALONE,
+    CI,
+    ENGINES,
+    POSTGRESQL,
+    QUICK,
+    RELEASE,
+    find_suites,
+    get_module,
+    read_source,
+)
 from tests.support.times import TESTS, load_times
 
 MODULES = sorted(get_module(path) for path in TESTS.rglob("test_*.py"))
+# Installing, linting and collecting. On two cores, two processes share the quick suite, and three the others.
+QUICK_SETUP_S, CI_SETUP_S, RELEASE_SETUP_S = 20, 180, 300
+over_budget = pytest.mark.xfail(reason="the suite is not short enough yet")
 
 
-def sum_seconds(suite):
+def sum_seconds(suite, modules=MODULES):
     times = load_times()
-    return sum(times.get((suite, module), 0) for module in MODULES if suite in find_suites(module))
+    return sum(times.get((suite, module), 0) for module in modules if suite in find_suites(module))
+
+
+def estimate_quick_seconds():
+    return QUICK_SETUP_S + sum_seconds(QUICK) / 2
+
+
+def estimate_ci_seconds():
+    return CI_SETUP_S + estimate_quick_seconds() + sum_seconds(CI) / 3
+
+
+def estimate_release_seconds():
+    testbed_modules = [module for module in MODULES if USES_TESTBED.search(read_source(module))]
+    main_run = max(sum_seconds(RELEASE) / 3, sum_seconds(RELEASE, testbed_modules))
+    repeats = (sum_seconds(POSTGRESQL) + 2 * sum_seconds(ENGINES)) / 3
+    return RELEASE_SETUP_S + main_run + sum_seconds(ALONE) + repeats
+
+
+@pytest.mark.parametrize(
+    ("estimate_seconds", "budget_minutes"),
+    [
+        (estimate_quick_seconds, 2),
+        pytest.param(estimate_ci_seconds, 20, marks=over_budget),
+        pytest.param(estimate_release_seconds, 60, marks=over_budget),
+    ],
+)
+def test_suite_is_within_its_budget(estimate_seconds, budget_minutes):
+    assert estimate_seconds() / 60 <= budget_minutes, (
+        "shorten or delete the tests that find least for their time"
+    )
 
 
 def test_each_module_has_a_recorded_time():
