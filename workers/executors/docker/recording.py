@@ -22,15 +22,16 @@ import ssl
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from datetime import UTC, datetime
+from itertools import groupby
 from pathlib import Path
 from urllib.parse import quote
 
 from capabilities.config.numbers import NUMBERS
-from deployments.access.logs.query import LogQuery
+from deployments.access.logs.query import LogQuery, to_epoch_ns
 from deployments.access.logs.redraws import drop_overdrawn_pieces
 from deployments.access.logs.text import NOTICE, LogPiece, build_lost_notice
 from deployments.storage.secret.rules.masking import MASK, NO_MASKS, SecretMasks, StreamReplacer
@@ -39,9 +40,10 @@ from workers.executors.base import ExecutorError
 from workers.executors.docker import logs
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.hijack import open_hijacked_stream
+from workers.executors.docker.overlap import OverlapFilter
 from workers.executors.docker.streams import HEADER_BYTES
 from workers.executors.process import logs as files
-from workers.executors.rotating_log import RotatingLog
+from workers.executors.rotating_log import MARK_NS, RotatingLog
 from workers.streams.log import files as logfiles
 from workers.streams.log.excerpts import read_log_folder
 from workers.streams.log.files import NAMES
@@ -141,6 +143,7 @@ class RecordingWriter:
         self._redactor = StreamReplacer(covers.pairs) if covers.pairs else None
         self._last_stream = 0
         self._rest = bytearray()
+        self._overlaps: dict[int, OverlapFilter] = {}
         self.connection = connection
         self.write_frames(buffered)
 
@@ -171,20 +174,39 @@ class RecordingWriter:
             if len(view) < end:
                 break
             if view[start] != stream and parts:
-                self._write(stream, b"".join(parts))
+                self._write_attached(stream, b"".join(parts))
                 parts = []
             stream = view[start]
             parts.append(bytes(view[body:end]))
             start = end
         view.release()
         if parts:
-            self._write(stream, b"".join(parts))
+            self._write_attached(stream, b"".join(parts))
         del self._rest[:start]
 
     def write_pieces(self, pieces: list[LogPiece]) -> None:
         """Write output that has its times already."""
         for at_ns, number, payload in pieces:
             self._write(number, payload, at_ns)
+
+    def catch_up(self, batches: Iterable[list[LogPiece]], attach_ns: int) -> None:
+        """Write the lines of the engine's log. The frames may repeat those since `attach_ns`."""
+        recent = {number: bytearray() for number in NAMES}
+        for batch in batches:
+            for at_ns, number, line in batch:
+                if at_ns >= attach_ns and number in recent:
+                    recent[number] += line
+            # A write for each line would make a long log slow.
+            for (_, number), group in groupby(batch, key=lambda piece: (piece[0] // MARK_NS, piece[1])):
+                times, _, lines = zip(*group, strict=True)
+                self.write_pieces([(times[0], number, b"".join(lines))])
+        self._overlaps = {number: OverlapFilter(bytes(text)) for number, text in recent.items()}
+
+    def _write_attached(self, number: int, payload: bytes) -> None:
+        if overlap := self._overlaps.get(number):
+            payload = overlap.drop_repeated(payload)
+        if payload:
+            self._write(number, payload)
 
     def _write(self, number: int, payload: bytes, at_ns: int = 0) -> None:
         if self._redactor is None:
@@ -206,6 +228,9 @@ class RecordingWriter:
         printed something, for a reason that is not known. Readers of an incomplete one use the engine's log as well.
         """
         self.connection.close()
+        for number, overlap in self._overlaps.items():
+            if held := overlap.flush():
+                self._write(number, held)
         for _, number, payload in self._redactor.flush() if self._redactor else ():
             self._store(number, payload)
         for log in self._logs.values():
@@ -281,11 +306,12 @@ def start_recording(
         return False
 
     path = f"/containers/{quote(container)}/attach?stream=1&stdout=1&stderr=1"
+    attach_ns = to_epoch_ns(datetime.now(UTC))
     try:
         connection, buffered = open_hijacked_stream(engine, path, {})
     except ExecutorError:
         return None
-    until_now = LogQuery(until=datetime.now(UTC))
+    until_now = LogQuery(until=datetime.now(UTC), timestamps=True)
     with ExitStack() as undo:
         undo.callback(shutil.rmtree, folder, ignore_errors=True)
         undo.callback(connection.close)
@@ -293,8 +319,8 @@ def start_recording(
             writer = RecordingWriter(folder, connection, b"", ended, covers, earlier)
             undo.callback(writer.close)
             if earlier is not None:
-                for batch in _read_unrecorded(engine, container, earlier, until_now, lambda: False):
-                    writer.write_pieces(batch)
+                missed = _read_unrecorded(engine, container, earlier, until_now, lambda: False)
+                writer.catch_up(missed, attach_ns)
             writer.write_frames(buffered)
             RECORDER.add(writer)
         except OSError, ExecutorError:
@@ -403,7 +429,7 @@ class BarTimeCorrector:
         return [(at_ns, number, payload[:cut]), (self._corrected_ns, number, payload[cut:])]
 
     def _find_drawing_time(self, number: int, state: bytes) -> int:
-        # The continuation lacks less than one part of a line, and repeats the little that came while it began.
+        # The continuation lacks less than one part of a line, and may repeat a part that ended while it began.
         near = range(
             self._stream_bytes - len(state) - ENGINE_LINE_BYTES, self._stream_bytes + ENGINE_LINE_BYTES
         )

@@ -2,15 +2,17 @@
 
 import socket
 import struct
+import time
 from dataclasses import replace
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
 from capabilities.config.numbers import NUMBERS
 from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import SECOND_NS, LogPiece
+from deployments.access.logs.text import SECOND_NS, LogPiece, format_log_timestamp
+from deployments.storage.secret.rules.masking import NO_MASKS
 from workers.executors.docker import logs
 from workers.executors.docker import recording as recorded
 from workers.executors.docker.engine import Engine
@@ -63,6 +65,54 @@ def test_last_state_of_a_bar_keeps_its_time_after_a_restart_of_the_site(
     pieces = [piece for batch in reading for piece in batch]
     assert b"".join(payload for _, _, payload in pieces) == line
     assert pieces[-1] == drawn[-1]
+
+
+@pytest.mark.parametrize(
+    ("before", "during", "frames", "after"),
+    [
+        (b"1\n", b"2\n", [b"2\n", b"3\n"], b"3\n"),
+        (b"1\n", b"2\n3\n4\n", [b"3\n", b"4", b"\n5\n"], b"5\n"),
+        (b"1\n", b"loading done\n", [b"done\n2\n"], b"2\n"),
+        (b"1\n", b"2\n", [b"3\n", b"2\n"], b"3\n2\n"),
+        (b"same\n", b"same\n", [b"same\n", b"same\n"], b"same\n"),
+        (b"same\n", b"", [b"same\n"], b"same\n"),
+        (b"1\n", b"2\n3\n", [b"2\n"], b"2\n"),
+    ],
+    ids=["one line", "split frames", "half a line", "no overlap", "equal lines", "quiet", "held to the end"],
+)
+def test_line_written_while_a_continuation_attaches_is_recorded_once(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    before: bytes,
+    during: bytes,
+    frames: list[bytes],
+    after: bytes,
+) -> None:
+    entries, writers = [], []
+
+    def write_engine_log(text: bytes, at_ns: int) -> None:
+        entries.extend((1, format_log_timestamp(at_ns) + line) for line in text.splitlines(keepends=True))
+
+    def attach(*arguments: object) -> tuple[socket.socket, bytes]:
+        write_engine_log(during, time.time_ns())
+        return socket.socket(), b""
+
+    recording = record_pieces(tmp_path / "recorded", [(SECOND_NS, 1, b"0\n")], has_ended=False)
+    write_engine_log(b"0\n", SECOND_NS)
+    write_engine_log(before, time.time_ns() - 10_000)
+    engine = MagicMock(spec=Engine)
+    engine.client().inspect_container.return_value = {"State": {"Running": False}}
+    monkeypatch.setattr(logs, "_stream_entries", lambda *arguments: iter([entries]))
+    monkeypatch.setattr(recorded, "open_hijacked_stream", attach)
+    monkeypatch.setattr(recorded.RECORDER, "add", writers.append)
+
+    recorded.continue_recording(engine, "job", recording, NO_MASKS, lambda: True)
+    (writer,) = writers
+    for frame in frames:
+        writer.write_frames(struct.pack(">BxxxL", 1, len(frame)) + frame)
+    writer.close()
+
+    assert read_text(recording.continuation) == b"0\n" + before + during + after
 
 
 def read_text(recording: Recording) -> bytes:
