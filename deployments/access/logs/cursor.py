@@ -154,7 +154,8 @@ class UnreadFilter:
         for at_ns, stream, payload in pieces:
             if stream == NOTICE and 0 < at_ns <= self._last_ns:
                 continue  # that of a gap which the reader has passed
-            if self._last_ns and at_ns > self._last_ns and self._left.get(stream):
+            # The lines of one tenth of a second may have been read as one piece, which has the time of the first.
+            if self._last_ns and at_ns - at_ns % MARK_NS > self._last_ns and self._left.get(stream):
                 # The log has deleted the part that was read, and perhaps more: this piece is newer.
                 self._left[stream] = 0
                 unread.append(build_lost_notice("some lines before this one are"))

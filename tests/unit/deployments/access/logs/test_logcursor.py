@@ -103,6 +103,13 @@ def test_lost_output_after_a_cursor_yields_a_gap_notice() -> None:
     assert is_gap_notice(pieces[0][2])
 
 
+def test_lines_that_were_read_as_one_piece_are_not_repeated_when_they_come_apart() -> None:
+    cursor = Cursor(attempt=1)
+    cursor.advance((BEGIN_NS, 1, b"1\n2\n"))
+    log = [(BEGIN_NS, 1, b"1\n"), (BEGIN_NS + 1_000, 1, b"2\n"), (BEGIN_NS + 2_000, 1, b"3\n")]
+    assert again(log, cursor) == log[2:]
+
+
 def test_bar_whose_pieces_all_have_one_time_is_not_lost_behind_lines_of_the_other_stream() -> None:
     # Docker cuts a long line into pieces, and gives each the time of the first.
     lines = [(BEGIN_NS + second * SECOND_NS, 1, b"line\n") for second in range(1, 9)]
