@@ -53,7 +53,8 @@ def list_losses(stored, found, path="home"):
     """Return the paths in `stored` that `found` lacks, or at which it differs. It may have more members and rows."""
     if isinstance(stored, dict) and isinstance(found, dict):
         return [loss for key in stored for loss in list_losses(stored[key], found.get(key), f"{path}/{key}")]
-    if isinstance(stored, list) and stored and isinstance(stored[0], dict):
+    # A channel also sends the kinds of notices that later releases have added.
+    if isinstance(stored, list) and stored and (isinstance(stored[0], dict) or path.endswith("/Kinds")):
         return [f"{path}: {row}" for row in stored if all(list_losses(row, other) for other in found)]
     if isinstance(stored, float) and isinstance(found, float) and math.isclose(stored, found):
         return []
@@ -125,6 +126,7 @@ def test_home_of_release_0_3_opens_with_all_its_data():
         stored["behaviors"] = {
             key: value for key, value in stored["behaviors"].items() if not key.startswith("partner ")
         }
+        del stored["volumes"]["far-data"]  # the partner stores it
         assert list_lost_data(kit, site, stored) == []
 
 

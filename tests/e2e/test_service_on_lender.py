@@ -38,6 +38,7 @@ from workers.executors.process import cgroups
 
 pytestmark = pytest.mark.timeout(600)
 REQUEST_PAUSE_S = 0.1
+STARVED_PATIENCE_S = 400
 WAITS = "trap exit TERM; sleep 600 & wait"
 ALL_EVENTS = "SELECT text FROM deployments_deploymentevent UNION SELECT text FROM node_nodeevent"
 # Each start adds a letter to a file of the container.
@@ -281,7 +282,14 @@ def test_sites_with_a_tenth_of_a_core_finish_a_task_and_lose_nothing(starved_sit
     owner, lender = starved_sites
     ensemble = make_ensemble("true", kind="task")
     ensemble["nodes"]["here"]["peer"] = lender.document["peer_id"]
-    (task,) = wait_for_status(owner, deploy(owner, ensemble), "Completed")["Allocations"]
+    key = deploy(owner, ensemble)
+    wait_for(
+        lambda: call(owner, "status", ID=key)["Status"] in ("Completed", "Failed"),
+        what="the end of the task",
+        timeout_s=STARVED_PATIENCE_S,
+        every_s=5,  # each question takes from the site's tenth of a core
+    )
+    (task,) = wait_for_status(owner, key, "Completed")["Allocations"]
     assert (task["status"], task["attempt"]) == ("completed", 1)
     for site in starved_sites:
         events = query_column(site, ALL_EVENTS)

@@ -264,7 +264,7 @@ def test_whole_log_is_searchable_and_deleted_with_its_deployment(
     assert "needle" not in site.cli("logs", key, check=False).stdout
 
 
-def test_long_bar_is_one_line_on_the_pages_and_complete_in_the_log(
+def test_long_bar_is_one_line_on_the_pages_and_a_few_redraws_in_the_log(
     site: Site, browser: Browser, cookies: str
 ) -> None:
     tree = make_ensemble(PROGRESS_BAR, kind="task", executor="process")
@@ -283,7 +283,8 @@ def test_long_bar_is_one_line_on_the_pages_and_complete_in_the_log(
             expect(log).to_contain_text("loading data")
             assert log.inner_text().count("Epoch") == 1
         expect(window.open("/deployments/").locator(f"#row-{key}")).to_contain_text("Epoch 62: 41 %")
-    assert site.cli("logs", key).stdout.count("Epoch") == 20_000
+    redraws = re.findall(r"(\d+)/48000", site.cli("logs", key).stdout)
+    assert (redraws[0], redraws[-1]) == ("1", "20000") and len(redraws) < 200
     assert "progress: Epoch 62 · 20,000 of 48,000" in site.cli("show", key).stdout
     assert "Epoch 62: 41 %" in site.cli("ps").stdout
     site.cli("delete", key, "--stop")

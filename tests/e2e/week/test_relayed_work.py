@@ -21,7 +21,7 @@ from tests.support.trees import MIB
 pytestmark = pytest.mark.timeout(600)
 IMAGE = "dms.local/base:1"
 BLOB = random.Random(102).randbytes(6 * MIB)
-SERVER = "mkdir /tmp/www; hostname >/tmp/www/index.html; exec httpd -f -p 8000 -h /tmp/www"
+SERVER = "mkdir /tmp/www; cp /etc/hostname /tmp/www/index.html; exec httpd -f -p 8000 -h /tmp/www"
 COUNTER = 'trap exit TERM; n=0; while :; do n=$((n + 1)); echo "line $n"; sleep 0.2; done'
 
 
@@ -82,7 +82,9 @@ def test_service_is_reached_by_exec_ssh_and_its_web_address(
     run_on_lender(laptop, lender, "-d", "--name", "web", "--sleep-after", "1h", IMAGE, "sh", "-c", SERVER)
     homes.wait_until_running(laptop.json("show", "web")["id"])
 
-    done = laptop.cli("exec", "web", "--", "sh", "-c", "cat; hostname >&2; exit 7", stdin="a", check=False)
+    done = laptop.cli(
+        "exec", "web", "--", "sh", "-c", "cat; cat /etc/hostname >&2; exit 7", stdin="a", check=False
+    )
     assert (done.stdout, done.returncode) == ("a", 7)
 
     check_commands(Computer.of(laptop, tmp_path), "web.dms")
