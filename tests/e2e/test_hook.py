@@ -54,6 +54,10 @@ def test_a_push_builds_and_runs_the_new_commit(window: Visitor, tmp_path: Path) 
         push = f"payload={json.dumps({'ref': 'refs/heads/main'})}"
         assert curl(address, "-H", "X-GitHub-Event: push", "--data-urlencode", push).endswith(" 202")
         expect(page.locator("#hook")).to_contain_text("version 2", timeout=60_000)
+        wait_for(
+            lambda: site.cli("exec", key, "--", "cat", "/page", check=False).stdout == "second",
+            what="the service of the new commit",
+        )
 
         page.get_by_role("button", name="Renew", exact=True).click()
         page.get_by_role("button", name="Renew it").click()
@@ -61,7 +65,6 @@ def test_a_push_builds_and_runs_the_new_commit(window: Visitor, tmp_path: Path) 
         assert curl(address).endswith(" 404")
         assert curl(renewed, "-H", "X-GitHub-Event: ping").endswith(" 200")
         expect(page.locator("#hook-address")).to_contain_text(renewed)
-    assert site.cli("exec", key, "--", "cat", "/page").stdout == "second"
     assert "GitHub: push of main" in site.cli("hook", "show", "pushed").stdout
     logs = "".join(file.read_text() for file in site.home.rglob("*.log"))
     assert "/hooks/(hidden)" in logs

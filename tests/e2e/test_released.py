@@ -30,6 +30,8 @@ KEEP_EVERYTHING = {
     )
 }
 SETTINGS = {**KEEP_EVERYTHING, "DMS_FIREWALL": "off", "DMS_P2P": "off", "DMS_PORTS_BIND": "127.0.0.1"}
+# Later releases have more kinds of notices, and count a stopped deployment among the users of a secret.
+GROWN_LISTS = ("/Kinds", "/UsedBy")
 # The checks of the kits 0.1 and 0.2 make the same changes.
 EXTEND_TOKENS = """
 UPDATE accounts_apitoken SET expiry = '2057' || substr(expiry, 5) WHERE expiry LIKE '2027-%';
@@ -53,8 +55,7 @@ def list_losses(stored, found, path="home"):
     """Return the paths in `stored` that `found` lacks, or at which it differs. It may have more members and rows."""
     if isinstance(stored, dict) and isinstance(found, dict):
         return [loss for key in stored for loss in list_losses(stored[key], found.get(key), f"{path}/{key}")]
-    # A channel also sends the kinds of notices that later releases have added.
-    if isinstance(stored, list) and stored and (isinstance(stored[0], dict) or path.endswith("/Kinds")):
+    if isinstance(stored, list) and (path.endswith(GROWN_LISTS) or (stored and isinstance(stored[0], dict))):
         return [f"{path}: {row}" for row in stored if all(list_losses(row, other) for other in found)]
     if isinstance(stored, float) and isinstance(found, float) and math.isclose(stored, found):
         return []
