@@ -74,7 +74,7 @@ class CodeArchiveView(APIView):
     @extend_schema(
         operation_id="code_archive",
         parameters=[CodeQuerySerializer],
-        responses={(200, "application/x-tar"): OpenApiTypes.BINARY},
+        responses={(200, "application/octet-stream", "application/x-tar"): OpenApiTypes.BINARY},
     )
     def get(self, request: Request) -> HttpResponseBase:
         """Download a job's upload as a tar archive, with the versions of its packages in `.dms-versions.txt`."""
