@@ -175,7 +175,7 @@ def test_friend_offers_a_machine_and_pools_it(owner: Visitor, admin: Visitor) ->
     page.get_by_label("Invitation link").fill(link)
     page.get_by_role("button", name="Show the invitation").click()
     page.get_by_role("button", name="Join", exact=True).click()
-    expect(page.locator("#nodes")).to_contain_text("Lends you nothing at present")
+    expect(page.locator("#nodes")).to_contain_text("physics-lab Lends to you")
 
 
 def test_administrator_agrees_to_the_price_and_the_friend_sees_the_work(
