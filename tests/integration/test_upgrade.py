@@ -99,7 +99,7 @@ def list_containers(owner: Site) -> dict[str, tuple[str, str]]:
     """Return the id and the start time of the shop's running containers, by the name of their service."""
     label = f"dms.deployment={read_shop(owner)['id']}"
     with closing(docker.from_env()) as engine:
-        containers = engine.containers.list(filters={"label": label}, ignore_removed=True)
+        containers = engine.containers.list(filters={"label": [label, "dms.allocation"]}, ignore_removed=True)
     names = (to_public_allocation_id(container.labels["dms.allocation"]) for container in containers)
     return {
         name.rpartition(".")[2]: (container.id, container.attrs["State"]["StartedAt"])
