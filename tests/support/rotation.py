@@ -1,6 +1,6 @@
 """Chooses which of several similar, slow cases a release runs. A soak runs them all."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import pytest
@@ -23,12 +23,3 @@ def rotate(cases: Sequence[Any], count: int, *, others: pytest.MarkDecorator) ->
         pytest.param(*(case if isinstance(case, tuple) else (case,)), marks=() if case in chosen else others)
         for case in cases
     ]
-
-
-def take_turns[Test: Callable[..., Any]](
-    position: int, count: int, *, others: pytest.MarkDecorator
-) -> Callable[[Test], Test]:
-    """Return the decorator for one of `count` similar tests. It gives the marker `others` to all but the chosen one."""
-    if position in choose_cases(range(count), 1):
-        return lambda test: test
-    return others
