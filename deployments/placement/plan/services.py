@@ -256,13 +256,17 @@ def _explain_barred_bid(
 
 def _collect_site_bids(peer: Peer, answers: list[BidResponse], priced: list[PricedBid]) -> list[ReasonLine]:
     reasons = []
+    # Each unsaved row has a key of its own, so all bids of a machine must share one to count as one machine.
+    nodes: dict[str, Node] = {}
     for answer in answers:
-        node = Node.known.filter(peer_id=answer.peer).first() or Node(
-            site=peer.did,
-            peer_id=answer.peer,
-            name=choose_remote_node_name(peer, answer.peer),
-            location=dict(answer.location),
-        )
+        if answer.peer not in nodes:
+            nodes[answer.peer] = Node.known.filter(peer_id=answer.peer).first() or Node(
+                site=peer.did,
+                peer_id=answer.peer,
+                name=choose_remote_node_name(peer, answer.peer),
+                location=dict(answer.location),
+            )
+        node = nodes[answer.peer]
         if not answer.reasons:
             priced.append(PricedBid(answer.ensemble_node, node, answer.terms))
         subject = {"subject": answer.ensemble_node}

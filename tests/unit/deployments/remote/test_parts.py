@@ -17,7 +17,7 @@ from deployments.models import Allocation, Bid, BidRequest, Deployment, Part
 from deployments.placement.bids.rules.request import RequestedEnsemble
 from deployments.placement.bids.rules.signed import sign_refusal
 from deployments.placement.bids.services.waiting import BID_OFFLINE
-from deployments.placement.plan.services import collect_preview_bids
+from deployments.placement.plan.services import collect_preview_bids, plan_placement
 from deployments.remote.messages import JobState
 from deployments.remote.services.provider_messages import receive_job_report, receive_site_bids
 from deployments.remote.services.routing import resolve_reported_host
@@ -190,6 +190,19 @@ def test_plan_that_fits_does_not_wait_for_an_offline_site(here: LocalSite, there
     assert not has_given_up.is_set()
     is_planned.set()
     assert reasons[-1]["message"].endswith(BID_OFFLINE)
+
+
+def test_plan_counts_a_machine_once_before_its_first_binding_bid(
+    here: LocalSite, there: FakeProvider
+) -> None:
+    names = ("one", "two")
+    tree = {
+        "allocations": {name: factories.make_allocation("service") for name in names},
+        "nodes": {f"at-{name}": {"allocations": [name]} for name in names},
+    }
+    assert plan_placement(owner=here.root, node=here.node, ensemble=tree).placeable
+    assert not Node.known.filter(peer_id=there.peer_id).exists()
+    assert not plan_placement(owner=here.root, node=here.node, ensemble=tree | {"spread": True}).placeable
 
 
 def test_late_and_duplicate_bids_are_ignored(here: LocalSite, there: FakeProvider) -> None:
