@@ -19,6 +19,7 @@ from tests.support.multisite.deployments import (
     get_held_resources,
     get_peer_id,
     get_placement,
+    get_status,
     make_ensemble,
     plan_deployment,
     shut_down,
@@ -26,6 +27,21 @@ from tests.support.multisite.deployments import (
 )
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
+
+# Rank 0 ends at the second request, which tells it that its answer to the first has arrived.
+GROUP_SCRIPT = """
+if [ $DMS_RANK = 0 ]; then
+    mkdir /tmp/www; echo "rank 0 of $DMS_GROUP_SIZE: $DMS_GROUP_HOSTS" >/tmp/www/index.html
+    mkfifo /tmp/requests
+    httpd -f -v -p 8000 -h /tmp/www 2>/tmp/requests &
+    head -n 2 /tmp/requests; kill $!
+else
+    ask() { timeout 5 wget -qO- http://$DMS_GROUP_FIRST:8000/; }
+    for try in $(seq 60); do answer=$(ask) && break; sleep 0.5; done
+    echo "rank $DMS_RANK has reached $answer"
+    ask >/dev/null || true
+fi
+"""
 
 
 def listens(address: str, port: int) -> bool:
@@ -79,6 +95,19 @@ def test_two_ensemble_nodes_run_on_two_other_sites_and_are_cleaned_up(idle: Bed,
         what="what was before",
         timeout_s=30,
     )
+
+
+def test_replicas_of_a_group_run_on_two_machines_and_reach_rank_0(idle: Bed, tmp_path: Path) -> None:
+    one = idle.sites[0]
+    execution = {"type": "docker", "image": "dms.local/base:1", "cmd": ["sh", "-c", GROUP_SCRIPT]}
+    train = WEB | {"type": "task", "execution": execution, "replicas": 2, "spread": True, "group": True}
+    tree = {"version": "V1", "allocations": {"train": train}, "nodes": {"n": {"allocations": ["train"]}}}
+
+    key = deploy(one, write_ensemble(tmp_path, tree))["id"]
+
+    wait_for(lambda: get_status(one, key) == "Completed", what="the end of both replicas", timeout_s=60)
+    assert "rank 1 has reached rank 0 of 2: train-1,train-2" in one.cli("logs", key, "train-2").stdout
+    assert len(set(get_placement(one, key).values())) == 2
 
 
 def test_edge_constraints_use_measured_round_trips_and_bandwidths(idle: Bed, tmp_path: Path) -> None:

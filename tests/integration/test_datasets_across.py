@@ -1,9 +1,12 @@
-"""A dataset goes to a lent machine."""
+"""A model comes from a hub into a volume, and a dataset goes to a lent machine."""
 
 import hashlib
 import random
+from contextlib import ExitStack
 
+from tests.support.hub import COMMITS, MODELS, TOKEN, run_hub
 from tests.support.multisite.deployments import WEB, get_peer_id, write_ensemble
+from tests.support.multisite.volumes import list_volume_folders
 from tests.support.services import wait_for
 from tests.support.testbed import Bed
 
@@ -20,6 +23,28 @@ def write_reader_ensemble(folder, site, dataset, script):
 def list_large_files(site, volume):
     files = site.home.glob(f"work/volumes/*/{volume}/**/*")
     return [file for file in files if file.is_file() and file.stat().st_size > 100_000]
+
+
+def read_volume_files(site, volume):
+    (folder,) = list_volume_folders(site, volume)
+    return {str(file.relative_to(folder)): file.read_bytes() for file in folder.rglob("*") if file.is_file()}
+
+
+def test_model_is_downloaded_at_its_revision_using_only_the_given_token(idle: Bed):
+    home, _, hub_machine = idle.sites
+    home.cli("secrets", "set", "HUB", stdin=TOKEN)
+    with ExitStack() as stack:
+        with hub_machine.inside.entered():
+            hub = stack.enter_context(run_hub(hub_machine.address))
+        options = ("--endpoint", hub.url, "--no-firewall", "--own-machines")
+        fill = ("volumes", "fill", "tiny", "hf://lab/tiny@v1", *options)
+        refused = home.cli(*fill, check=False)
+        assert (refused.returncode, "was not fetched" in refused.stderr) == (1, True), refused.stderr
+        assert {credential for _, credential in hub.asked} == {""}
+        done = home.cli(*fill, "--secret", "HUB")
+    assert read_volume_files(home, "tiny") == MODELS[COMMITS["v1"]]
+    assert COMMITS["v1"] in done.stdout
+    assert all("lab/tiny" in path for path, _ in hub.asked)
 
 
 def test_dataset_reaches_a_lent_machine_only_if_allowed_and_leaves_it_when_withdrawn(idle: Bed, tmp_path):

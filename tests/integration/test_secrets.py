@@ -1,11 +1,14 @@
 """Secrets on this site and on a joined one: the workload gets them, and nobody else finds the values anywhere."""
 
 import json
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+import docker
+
 from tests.support.live.secret_leaks import KEY, VALUE, find_leaking_files
-from tests.support.multisite.deployments import deploy, get_peer_id, write_ensemble
+from tests.support.multisite.deployments import WEB, deploy, get_peer_id, shut_down, write_ensemble
 from tests.support.services import wait_for
 from tests.support.testbed import Bed
 
@@ -81,3 +84,34 @@ def test_run_masks_secrets_except_in_redirected_standard_output(idle: Bed) -> No
     finally:
         one.cli("drain", "--off")
         one.cli("secrets", "delete", "TOKEN", "--force")
+
+
+def test_set_with_restart_gives_a_service_on_another_site_the_new_value(idle: Bed, tmp_path: Path) -> None:
+    one, two, _ = idle.sites
+    one.cli("secrets", "set", "ROTATED", stdin=VALUE)
+    execution = {
+        "type": "docker",
+        "image": "dms.local/base:1",
+        "cmd": ["sh", "-c", "trap exit TERM; sleep 600 & wait"],
+        "environment": ["T=${secret:ROTATED}"],
+    }
+    tree = {
+        "allocations": {"web": WEB | {"execution": execution}},
+        "nodes": {"there": {"allocations": ["web"], "peer": get_peer_id(two)}},
+    }
+    key = deploy(one, write_ensemble(tmp_path, tree))["id"]
+    with closing(docker.DockerClient(base_url=two.docker)) as engine:
+
+        def list_values() -> list[str]:
+            """Ask the engine, because logs mask the values."""
+            containers = engine.containers.list(
+                filters={"label": f"dms.deployment={key}"}, ignore_removed=True
+            )
+            variables = (entry for container in containers for entry in container.attrs["Config"]["Env"])
+            return [entry.removeprefix("T=") for entry in variables if entry.startswith("T=")]
+
+        assert list_values() == [VALUE]
+        assert "restarting" in one.cli("secrets", "set", "ROTATED", "--restart", stdin=f"{VALUE}-2").stdout
+        wait_for(lambda: list_values() == [f"{VALUE}-2"], what="the new value", timeout_s=60)
+    shut_down(one, key)
+    one.cli("secrets", "delete", "ROTATED", "--force")

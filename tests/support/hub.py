@@ -7,6 +7,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from socketserver import TCPServer
 
 TOKEN = "hf_the_token_of_the_lab"
 COMMITS = {"main": "a" * 40, "v1": "b" * 40}
@@ -21,8 +22,12 @@ class Hub(ThreadingHTTPServer):
 
     def __init__(self, host: str) -> None:
         super().__init__((host, 0), Handler)
-        self.url = f"http://{host}:{self.server_port}"
+        self.url = f"http://{host}:{self.server_address[1]}"
         self.asked: list[tuple[str, str]] = []
+
+    def server_bind(self) -> None:
+        """Bind without looking up the host's name: a test's network namespace has no name server."""
+        TCPServer.server_bind(self)
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -67,7 +72,7 @@ def _hash(data: bytes) -> str:
 
 @contextmanager
 def run_hub(host: str) -> Iterator[Hub]:
-    """Serve on an address of this machine."""
+    """Serve on an address of this thread's network namespace."""
     with Hub(host) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         try:
