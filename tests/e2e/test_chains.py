@@ -56,9 +56,13 @@ def test_tasks_of_a_grid_get_their_variables_and_pass_their_results_on_after_a_r
     limit = "cat /sys/fs/cgroup/memory.max || cat /sys/fs/cgroup/memory/memory.limit_in_bytes"
     script = f'mkdir /out; echo "$RATE/$KIND" >/out/a; [ "$KIND" = plain ] || [ $({limit}) -gt 100000000 ]'
     grid = ("--grid", "RATE=0.1", "--grid", 'KIND=plain,"a, $b"', "-e", "RATE=default")
-    submit(site, "grid", script, *grid, "--results", "/out")
+    submit(site, "grid", script, *grid, "--results", "/out", "--retries", "1", "--retry-pause", "0")
+    report = submit(site, "report", "cat /in/1/out/a", "--after-end", "grid:/in")
     assert site.json("array", "wait", "grid", check=False)["Failed"] == 1
+    assert [task["Tries"] for task in call(site, "info/array", ID="grid")["Tasks"]] == [1, 2]
     assert site.cli("array", "show", "grid").stdout.split("\n")[3].lower().split()[4:6] == ["rate", "kind"]
+    wait_for_status(site, report, "Completed")
+    assert site.cli("logs", report, "--raw").stdout.splitlines() == ["0.1/a, $b"]
 
     site.cli("array", "retry", "grid", "--ram", "128MiB")
     merge = submit(site, "merge", "cat /in/0/out/a /in/1/out/a", "--after", "grid:/in")

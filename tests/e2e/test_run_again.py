@@ -23,8 +23,10 @@ def write_script(label: str, ending: str) -> None:
     Path("train.sh").write_text(f"{step}; {ending}\n")
 
 
-def run_script(site: Site, *options: str, stdin: str | None = None) -> tuple[int, str, str]:
-    words = ("--name", "again", "--upload", ".", "--results", "out", *options, REFERENCE, "sh", "train.sh")
+def run_script(
+    site: Site, *options: str, name: str = "again", stdin: str | None = None
+) -> tuple[int, str, str]:
+    words = ("--name", name, "--upload", ".", "--results", "out", *options, REFERENCE, "sh", "train.sh")
     done = site.cli("run", *words, check=False, stdin=stdin)
     return done.returncode, done.stdout, done.stderr
 
@@ -49,6 +51,17 @@ def test_run_continues_a_failed_job_until_it_has_finished(site: Site) -> None:
     assert run_script(site, stdin="input\n")[:2] == (0, "fixed at 5\ninput\n")
     assert Path("out/steps").read_text() == "x\n" * 5
     assert run_script(site)[:2] == (0, "fixed at 1\n")
+
+
+def test_resized_job_continues_with_its_results_and_the_new_limit(site: Site) -> None:
+    limit = "cat /sys/fs/cgroup/memory.max || cat /sys/fs/cgroup/memory/memory.limit_in_bytes"
+    write_script("hungry", f"[ $({limit}) -gt 100000000 ]")
+    assert run_script(site, "--ram", "64MiB", name="resized")[:2] == (1, "hungry at 1\n")
+
+    site.cli("deployments", "resize", "resized", "--ram", "128MiB")
+
+    assert site.cli("deployments", "wait", "resized").stdout == "0\n"
+    assert "hungry at 2" in site.cli("logs", "resized").stdout
 
 
 @pytest.mark.ci

@@ -139,6 +139,22 @@ def test_shell_in_a_failed_script_has_its_code_and_packages(site: Site, project:
     site.cli("stop", "crash-shell")
 
 
+def test_script_gets_only_the_extras_and_groups_that_it_names(site: Site, project: Path) -> None:
+    pyproject = """
+project = {name = "lab", version = "1", optional-dependencies = {plots = ["beta"], audio = ["delta"]}}
+dependency-groups = {lint = ["gamma"], docs = ["delta"]}
+tool.uv = {no-index = true, find-links = ["wheels"]}
+"""
+    packages = ("beta", "gamma", "delta")
+    script = f"from importlib.util import find_spec; print(*filter(find_spec, {packages}))"
+    (project / "requirements.txt").unlink()
+    write_files(project, {"pyproject.toml": pyproject, "installed.py": script})
+    for name in packages:
+        write_wheel(project / "wheels", name, "1.0")
+
+    assert site.cli("run", "--extra", "plots", "--group", "lint", "installed.py").stdout == "beta gamma\n"
+
+
 def test_corrected_sweep_continues_its_failed_task(site: Site, project: Path) -> None:
     script = "import sys; open('seen', 'a').write('{}' + sys.argv[1]); assert sys.argv[1] != '{}'"
     command = ("run", "--grid", "LR=1,2", "--into", "runs", "train.py", "{LR}")

@@ -156,7 +156,7 @@ CASES = {
         additions=["alpha"],
     ),
 }
-IN_RELEASE = ("workspace", "stale lock")
+IN_RELEASE = ("workspace", "stale lock", "locked script")
 
 
 def publish_source_archive(index: Path, name: str) -> None:
