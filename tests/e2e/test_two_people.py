@@ -1,5 +1,6 @@
 """Two people on one site: a share takes over no name, and nobody takes all of a supply."""
 
+import hashlib
 import json
 import os
 import select
@@ -159,6 +160,30 @@ def test_recipient_leaves_a_share(two: Two) -> None:
     left = site.cli("--url", site.url, "--token", two.bob, "share", "admin/reports", "--leave")
     assert "admin/reports is no longer shared with you" in left.stdout
     assert two.ask(site.token, "share", ID="reports")["Shared"] == []
+
+
+def test_member_has_the_secrets_and_deployments_of_a_team_until_leaving_it(two: Two) -> None:
+    site, team, value = two.site, "lab/vision", "key-of-the-team"
+    site.ask("/dms/organisation/new", Name="lab")
+    site.ask("/dms/team/new", Name=team)
+    site.ask("/dms/organisation/member", Organisation="lab", User="bob")
+    for name in ("admin", "bob"):
+        site.ask("/dms/team/member", Team=team, User=name, Role="deployer")
+    site.cli("secrets", "set", "API_KEY", "--team", team, stdin=value)
+    site.cli("share", "reports", team)
+    task = make_ensemble("echo -n $KEY | sha256sum", kind="task")
+    task["allocations"]["one"]["execution"]["environment"] = ["KEY=${secret:API_KEY}"]
+
+    key = two.ask(two.bob, "new", Ensemble=json.dumps(task))["EnsembleID"]
+    wait_for_status(site, key, "Completed")
+    assert hashlib.sha256(value.encode()).hexdigest() in site.cli("logs", key).stdout
+    assert two.ask(two.bob, "status", ID=two.own)["Status"] == "Running"
+
+    site.cli("people", "team", "member", team, "bob", "--out")
+    with two.http(two.bob) as bob:
+        refusal = bob.post("/dms/node/deployment/new", json={"Ensemble": json.dumps(task)}).json()
+        assert refusal["type"] == "urn:dms:problem:secrets_missing"
+        assert bob.post("/dms/node/deployment/status", json={"ID": two.own}).status_code == 404
 
 
 def test_container_of_neither_person_is_listed_as_read_only(two: Two, docker_client: DockerClient) -> None:
