@@ -1,4 +1,4 @@
-"""Two real sites sign a contract in the browser, agree on what ran under it, and record the payment."""
+"""Two real sites sign a contract in the browser, agree on what ran, record the payment, and limit further work."""
 
 import json
 import re
@@ -11,7 +11,7 @@ from playwright.sync_api import expect
 
 from tests.e2e.browser import log_in, open_window, run_chromium
 from tests.support.engine import connect_to_engine
-from tests.support.live.operations import deploy, make_ensemble, wait_for_status
+from tests.support.live.operations import deploy, make_ensemble, shut_down, wait_for_status
 from tests.support.live.site_pair import sites
 from tests.support.services import wait_for
 from workers.executors.base import LABEL
@@ -21,6 +21,7 @@ __all__ = ["sites"]
 pytestmark = pytest.mark.timeout(600)
 A_SECOND = Decimal("0.01")
 TASK = make_ensemble("until [ -e /tmp/end ]; do sleep 0.2; done", kind="task")
+ENDLESS_TASK = make_ensemble("trap exit TERM; sleep 600 & wait", kind="task")
 
 
 @pytest.fixture(scope="module")
@@ -42,6 +43,17 @@ def check_page(window):
     window.page.set_viewport_size({"width": 390, "height": 800})
     assert window.overflow() <= 0, window.page.url
     window.page.set_viewport_size({"width": 1440, "height": 900})
+
+
+def submit(site, contract, *words):
+    """Give a command a task under the contract, and return its result or its refusal."""
+    ensemble = ENDLESS_TASK | {"contracts": {"main": {"did": contract}}}
+    return site.json(*words, "-f", "-", stdin=json.dumps(ensemble), check=False)
+
+
+def list_running_containers(engine, deployment):
+    labels = [f"{LABEL}.deployment={deployment}", f"{LABEL}.allocation"]
+    return engine.containers.list(filters={"label": labels}, ignore_removed=True)
 
 
 @pytest.fixture(scope="module")
@@ -79,8 +91,7 @@ def runtime_s(sites, contract):
     port = str(there.document["port"])
     there.cli("site", "down")
     with closing(connect_to_engine()) as engine:
-        labels = [f"{LABEL}.deployment={key}", f"{LABEL}.allocation"]
-        (task,) = engine.containers.list(filters={"label": labels}, ignore_removed=True)
+        (task,) = list_running_containers(engine, key)
         task.exec_run(["touch", "/tmp/end"])
         task.wait(timeout=60)
         task.reload()
@@ -139,3 +150,55 @@ def test_payment_is_marked_and_confirmed_in_the_browser(windows, statement_id):
     page.get_by_role("button", name="Confirm the payment").click()
 
     expect(paying.locator("#due")).to_contain_text("has confirmed that")
+
+
+@pytest.mark.usefixtures("runtime_s")
+def test_metered_work_uses_up_a_budget(sites, contract):
+    here, _ = sites
+    here.cli("costs", "budget", "set", "admin", f"{A_SECOND} EUR")
+    refusal = submit(here, contract, "deploy")
+    here.cli("costs", "budget", "remove", "admin")
+
+    assert refusal["type"] == "urn:dms:problem:budget_used_up"
+
+
+@pytest.fixture
+def price_limit(sites):
+    """A limit below the price of the contract, which is 36 EUR an hour."""
+    sites[0].cli("costs", "ask-above", "1 EUR")
+    yield
+    sites[0].cli("costs", "ask-above", "")
+
+
+@pytest.mark.usefixtures("price_limit")
+def test_price_above_the_users_limit_needs_confirmation(sites, contract):
+    refusal = submit(sites[0], contract, "deploy")
+
+    assert refusal["type"] == "urn:dms:problem:price_above_limit"
+    assert "it costs 36 EUR an hour; your limit is 1 EUR an hour" in refusal["detail"]
+
+
+@pytest.mark.usefixtures("price_limit")
+def test_confirmed_work_runs_until_the_guest_hours_end(sites, contract, docker_client):
+    here, there = sites
+    key = submit(here, contract, "deploy", "--yes")["id"]
+    wait_for_status(here, key, "Running")
+    assert list_running_containers(docker_client, key)
+    hours = {"open": [{"days": [f"{datetime.now(UTC) + timedelta(days=3):%a}".lower()]}]}
+
+    there.cli("preferences", "--set", f"guest_hours={json.dumps(hours)}")
+
+    wait_for(lambda: not list_running_containers(docker_client, key), timeout_s=60, what="the eviction")
+    assert "for its owners now" in json.dumps(submit(here, contract, "plan")["reasons"])
+    shut_down(here, key)
+
+
+def test_notice_of_the_lender_closes_the_contract_for_new_work(sites, contract):
+    here, there = sites
+
+    there.cli("costs", "contract", "terminate", contract)
+
+    wait_for(
+        lambda: here.json("costs", "contract", "show", contract).get("termination_started"), what="the notice"
+    )
+    assert submit(here, contract, "deploy")["type"] == "urn:dms:problem:contract_ended"
