@@ -214,6 +214,27 @@ def test_worker_that_joined_without_pins_takes_them_from_the_database(site: Mach
     assert "sslmode=verify-ca" in addresses["database_url"]
 
 
+@pytest.mark.usefixtures("worker")
+def test_drain_moves_a_service_with_its_volume_to_the_host(site: Machines) -> None:
+    host = site.host
+    volume = {"name": "moved", "type": "local", "src": "moved", "mount_destination": "/data"}
+    tree = make_ensemble("trap exit TERM; echo started >>/data/starts; sleep 600 & wait", volume=[volume])
+    host.cli("drain")  # `--on rack` would pin the service, and pinned work never moves
+    key = host.json("deploy", "-f", "-", "--wait", stdin=json.dumps(tree))["id"]
+    host.cli("drain", "--off")
+
+    host.cli("drain", "rack", "--move")
+
+    wait_for(
+        lambda: host.ask("/dms/node/deployment/info/move", ID=key)["State"] == "done",
+        timeout_s=60,
+        what="the move",
+    )
+    site.reached("rack", "drained")
+    assert host.cli("exec", key, "--", "cat", "/data/starts").stdout == "started\n" * 2
+    host.cli("stop", key, "--wait")
+
+
 def test_worker_that_leaves_forgets_the_site(site: Machines, worker: Site) -> None:
     wait_for(lambda: not worker.cli("worker", "leave", "--yes", check=False).returncode, what="its leaving")
     left = site.node("rack")
