@@ -1,22 +1,33 @@
-"""The second day of a template of a service, with its real program: a crash, a stop and an update."""
+"""Templates on a site: those with an uploaded folder, and real programs over a crash, a stop and an update."""
 
+import io
+import uuid
 from collections.abc import Iterator, Mapping
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from docker import DockerClient
 
 from deployments.spec.template.library import load_templates
 from deployments.spec.template.rules import FOLDER, render_template
 from tests.support.apps.image import Image
-from tests.support.apps.uses import PASSWORD, SECRET_NAME, USES, Use
+from tests.support.apps.uses import PASSWORD, SECRET_NAME, USES, Pages, Use
 from tests.support.engine import connect_to_engine
-from tests.support.live.operations import get_deployment_info, remove_all_work
+from tests.support.folders import write_files
+from tests.support.live.operations import (
+    IMAGE,
+    get_deployment_info,
+    remove_all_work,
+    shut_down,
+    wait_for_status,
+)
 from tests.support.programs import PATIENCE_S
 from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from tests.support.site import Site
+from workers.images.base import ensure_base_image
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -25,6 +36,11 @@ SIZE = {"cores": "1", "ram": "1", "disk": "1", "gpus": "0"}
 # By itself, `start` waits two minutes, which is less than the start period of most programs.
 AS_LONG_AS_APPLY = ("--timeout", str(PATIENCE_S))
 DIGEST = "a" * 64
+# Like nginx, it reads its pages as an ordinary user. A soak installs the real program.
+NGINX_SUBSTITUTE = f"""FROM {IMAGE}
+RUN mkdir -p /usr/share/nginx/html && echo '#!/bin/sh' >/bin/nginx && chmod 755 /bin/nginx
+RUN echo 'trap exit TERM; httpd -f -u 101:101 -h /usr/share/nginx/html & wait' >>/bin/nginx
+"""
 
 
 @pytest.fixture(params=rotate(USES, 1, others=pytest.mark.soak), ids=lambda kind: kind.template)
@@ -101,3 +117,35 @@ def test_service_keeps_its_data_over_crash_stop_and_update(site: Site, use: Use,
     apply(use, {field: next_release(image) for field, image in use.images.items()}, tmp_path)
     wait_for(lambda: not containers_of(use, deployment), what="the end of the old containers")
     use.check()
+
+
+def test_job_runs_in_its_uploaded_folder_and_keeps_its_results(site: Site, tmp_path: Path) -> None:
+    folder = write_files(tmp_path / "lab", {"train.sh": "mkdir -p out; echo $1 >out/model\n"})
+    fields = ("--image", IMAGE, "--command", "sh train.sh weights")
+
+    key = site.json("template", "deploy", "job", *fields, "--upload", str(folder))["id"]
+
+    wait_for_status(site, key, "Completed")
+    site.cli("cp", f"{key}:/work/out/model", str(tmp_path / "model"))
+    assert (tmp_path / "model").read_text() == "weights\n"
+
+
+@pytest.fixture
+def nginx_substitute(docker_client: DockerClient) -> Iterator[str]:
+    name = f"dms.local/nginx:{uuid.uuid4().hex[:8]}"
+    ensure_base_image(docker_client.api, timeout_s=PATIENCE_S)
+    docker_client.images.build(
+        fileobj=io.BytesIO(NGINX_SUBSTITUTE.encode()), tag=name, rm=True, network_mode="none"
+    )
+    yield name
+    docker_client.images.remove(name, force=True)
+
+
+def test_static_site_serves_its_uploaded_folder(site: Site, nginx_substitute: str, tmp_path: Path) -> None:
+    folder = write_files(tmp_path / "pages", Pages.uploads)
+    fields = ("--name", Pages.template, "--image", nginx_substitute, "--cores", "0.1", "--ram", "0.125")
+
+    key = site.json("template", "deploy", Pages.template, *fields, "--upload", str(folder), "--wait")["id"]
+
+    Pages(site).check()
+    shut_down(site, key)
