@@ -1,5 +1,7 @@
 """A site that modules share, a browser, and a window in which somebody is logged in on the site."""
 
+import os
+import stat
 from collections.abc import Iterator
 
 import pytest
@@ -10,13 +12,17 @@ from tests.support.live.operations import free_the_disk, onboard_when_free, remo
 from tests.support.live.timers import QUICK_TIMERS
 from tests.support.require import require
 from tests.support.site import Site, running_site
+from workers.storage.volume.engine_socket import SOCKET_VARIABLE
 
 
 @pytest.fixture(scope="package")
-def shared_site() -> Iterator[Site]:
+def shared_site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     """A running site. To start one takes as much processor time as ten tests."""
     require("docker")
-    with running_site(QUICK_TIMERS) as running:
+    # Workloads that may mount the engine's socket get this one, because the real one gives control of the machine.
+    engine_socket = tmp_path_factory.mktemp("engine") / "docker.sock"
+    os.mknod(engine_socket, stat.S_IFSOCK | 0o600)
+    with running_site(QUICK_TIMERS | {SOCKET_VARIABLE: str(engine_socket)}) as running:
         yield running
 
 

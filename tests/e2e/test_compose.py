@@ -3,6 +3,7 @@
 import json
 import time
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +21,7 @@ from tests.support.live.operations import shut_down, wait_for_built_image
 from tests.support.require import ROOT
 from tests.support.services import find_free_port, wait_for
 from tests.support.site import Site
+from workers.storage.volume.engine_socket import SOCKET_VARIABLE
 
 SHOP = ROOT / "examples" / "compose" / "shop.yaml"
 
@@ -164,3 +166,30 @@ def test_ports_and_health_checks_behave_as_with_compose(site: Site, tmp_path: Pa
         )
     finally:
         site.cli("stop", answer["id"], "--wait", check=False)
+
+
+SOCKET_PROBES = """
+x-probe: &probe
+  image: dms.local/base:1
+  command: [sh, -c, "stat -L -c '%F %i' /var/run/docker.sock; exec sleep 600"]
+  init: true
+services:
+  mounts: {<<: *probe, volumes: ["/var/run/docker.sock:/var/run/docker.sock:ro"]}
+  asks: {<<: *probe, use_api_socket: true}
+"""
+
+
+def test_services_get_the_engines_socket_once_it_is_allowed(site: Site, tmp_path: Path) -> None:
+    (file := tmp_path / "compose.yaml").write_text(SOCKET_PROBES)
+    expected = f"socket {Path(site.environment[SOCKET_VARIABLE]).stat().st_ino}\n"
+
+    site.cli("allow", "docker_socket")
+    try:
+        key = site.json("deploy", "-f", str(file), "--name", "probes", "--wait")["id"]
+    finally:
+        site.cli("allow", "docker_socket", "--withdraw")
+
+    shown = site.json("show", key)
+    for name in ("mounts", "asks"):
+        assert wait_for(partial(read_log, site, shown, name), what=f"the output of {name}") == expected
+    shut_down(site, key)
