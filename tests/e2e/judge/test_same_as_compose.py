@@ -16,19 +16,18 @@ import pytest
 
 from tests.e2e.judge.facts import silent_differences
 from tests.e2e.judge.sides import PATIENCE_S, on_site, with_compose
-from tests.launcher.newer.running import DOCKER, ENGINE_VARIABLE, PODMAN
 from tests.support.engine import is_podman
-from tests.support.rotation import rotate
 from workers.images import base
 
 CASES = Path(__file__).with_name("cases")
+# Few other tests run merged files or changed capabilities, and `members` covers the most fields.
+RELEASE_CASES = ("members", "merging", "rights")
 
 
 def list_cases():
-    """Return the cases. Each engine starts at another one, so that the three engines of a release share all eight."""
-    names = sorted(folder.name for folder in CASES.iterdir())
-    first = {DOCKER: 1, PODMAN: 2}.get(os.environ.get(ENGINE_VARIABLE, ""), 0)
-    return rotate(names[first:] + names[:first], 3, others=pytest.mark.soak)
+    """Return all cases. Only a soak runs those outside `RELEASE_CASES`, and repeats all on the newer engines."""
+    others = sorted({folder.name for folder in CASES.iterdir()} - set(RELEASE_CASES))
+    return [*RELEASE_CASES, *(pytest.param(name, marks=pytest.mark.soak) for name in others)]
 
 
 def prepared(case, folder):
