@@ -161,6 +161,7 @@ def test_guest_with_only_a_login_can_use_ssh_until_the_share_ends(site, box, tmp
         assert session.stdout.readline() == b"in\n"
         site.cli("share", box, "gus", "--stop")
         assert session.wait(timeout=60) == 255
+    assert computer.run("ssh", host, "echo in", code=255).stdout == b""
     wait_for(
         lambda: "sleep 7001" not in list_processes(site, box),
         what="the end of the guest's jobs",

@@ -10,6 +10,7 @@ from deployments.spec.formats.bundle import CACHES_VOLUME
 from tests.integration.docker_builds import Build
 from tests.integration.docker_rig import Rig
 from tests.support.executors.built_images import build_and_run
+from workers.executors.base import ExecutorError
 from workers.images.base import REFERENCE
 from workers.images.building import caches
 from workers.storage.volume.folders import scan_volume_folders
@@ -31,6 +32,12 @@ def test_a_cache_serves_the_next_build_of_its_owner_only_until_it_is_cleaned(rig
     assert [name for _, name in scan_volume_folders(rig.home)] == [CACHES_VOLUME] * 2
     assert caches.delete_unused_caches(rig.home, 0) > 0
     assert not scan_volume_folders(rig.home)
+
+
+def test_cache_that_exceeds_the_disk_limit_fails_the_build(rig: Rig, build: Build) -> None:
+    text = f"{FILLS} head -c 3000000 /dev/zero > /c/large; sleep 100"
+    with pytest.raises(ExecutorError, match="it does not fit: no room"):
+        rig.docker.start(build(text, too_large=lambda size: "no room" if size > 2_000_000 else ""))
 
 
 def test_a_cache_in_use_is_not_cleaned_and_a_locked_one_makes_the_next_build_wait(tmp_path: Path) -> None:

@@ -258,6 +258,17 @@ def test_changed_local_network_with_public_addresses_is_blocked_at_the_next_chec
     assert node.reached(app, more) == FAR
 
 
+def test_two_nodes_on_one_engine_keep_their_own_rules(node: GuardedRig) -> None:
+    second = GuardedRig(node.home / "second", node.place)
+    try:
+        theirs = second.serve(replace(GUEST, openings=(FirewallOpening(IPv4Network(BEYOND[0])),)))
+        own = node.serve(GUEST)
+        assert (node.reached(own), second.reached(theirs)) == (FAR, {*FAR, "private"})
+    finally:
+        second.clean(node.place.machine.client)
+    assert (second.rules(), node.reached(own)) == ("", FAR)
+
+
 def test_kernel_without_inet_fib_gets_a_table_for_each_ip_version(
     node: GuardedRig, kernel_without_inet_fib: None
 ) -> None:

@@ -13,6 +13,7 @@ from deployments.services.stop import request_deployment_stop
 from deployments.statements.requests import StopRequested
 from node.workers.stopping import Interrupted
 from tests.support.executors.stepped_site import SteppedSite, get_allocation, make_container, site
+from workers.executors.docker.hooks import hook_runner
 from workers.runner.job import InstanceWork
 from workers.runner.request import build_execution_request
 from workers.streams.log.source import AllocationLogs
@@ -119,3 +120,12 @@ def test_a_hook_has_the_limits_of_its_allocation_and_ends_with_it(
     assert configs[0]["NanoCpus"] == get_allocation(deployment, "app").resources.cpu_centicores * 10_000_000
     stopped(site, deployment)
     assert left(docker_client, deployment) == []
+
+
+def test_a_hook_that_fills_the_disk_is_ended(site: SteppedSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(hook_runner, "DISK_EVERY_S", 0.2)
+    tree = make_container("true")
+    tree["resources"]["disk"] = {"size": "1MiB"}
+    tree["execution"]["pre_start"] = [{"cmd": ["sh", "-c", "head -c 3000000 /dev/zero > /big; sleep 600"]}]
+    app = reaches(site, site.deploy({"app": tree}), states.FAILED)
+    assert (app.reason, app.detail.startswith("its pre_start hook 1 wrote")) == ("disk_limit", True)

@@ -81,6 +81,11 @@ def test_memory_bomb_ends_as_out_of_memory(bench: Bench) -> None:
     assert ended.detail == "needed more memory than its 32 MiB"
 
 
+def test_files_in_tmp_count_as_memory(bench: Bench) -> None:
+    ended, _ = bench.finish("sh", "-c", "head -c 128M /dev/zero > /tmp/x", ram_bytes=32 * MIB, disk_bytes=0)
+    assert ended.cause is Cause.OOM_KILLED
+
+
 def test_fork_bomb_ends_with_the_process_limit_cause(bench: Bench) -> None:
     started = bench.start("sh", "-c", "f() { f & f & wait; f; }; f; sleep 60", ram_bytes=512 * MIB)
     peak = 0
