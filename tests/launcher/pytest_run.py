@@ -4,13 +4,11 @@ import os
 import signal
 import subprocess
 import sys
-import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from pathlib import Path
 
 from capabilities.rules.product import ROOT
-from dmsweb.launch.assets import npm_ci
+from dmsweb.launch.assets import try_update_static_assets
 from tests.launcher.engine import docker_engine
 from tests.launcher.newer.running import newer_engine
 
@@ -26,7 +24,7 @@ def run_pytest(arguments: Sequence[str], *, database: str = "sqlite", engine: st
         if engine == "docker":
             stack.enter_context(docker_engine())
         elif engine:
-            _fill_npm_cache()
+            try_update_static_assets()  # a newer engine's network has no way out
             stack.enter_context(stack.enter_context(newer_engine(engine)).entered())
         environment = dict(os.environ)
         environment.pop(DATABASE_VARIABLE, None)
@@ -42,16 +40,6 @@ def run_pytest(arguments: Sequence[str], *, database: str = "sqlite", engine: st
 def count_test_processes() -> int:
     """Return how many tests run at once. It is one more than the processors, because many tests wait."""
     return min(PROCESSES_MAX, len(os.sched_getaffinity(0)) + 1)
-
-
-def _fill_npm_cache() -> None:
-    """Download the browser libraries now, because a newer engine's network has no way out.
-
-    A test that runs release 0.4 installs them again, and that release needs every package of the lock file.
-    """
-    with tempfile.TemporaryDirectory(prefix="dms-npm-") as folder:
-        npm_ci(ROOT, Path(folder), ROOT)
-    os.environ["npm_config_offline"] = "true"  # noqa: SIM112 - npm's spelling
 
 
 @contextmanager
