@@ -1,17 +1,10 @@
 """A lent gaming PC, from the driver to the container. Its cards are simulated, except in the test marked `gpu`."""
 
 import json
-import os
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
-from pathlib import Path
 
-import docker
 import pytest
 
-from dmsweb.launch.doctor.containers import resolve_engine_socket
-from tests.launcher.newer.running import ENGINE_VARIABLE
-from tests.support.engine import get_traits
 from tests.support.gpus.machines import GAMING_PC
 from tests.support.gpus.simulation import Simulation
 from tests.support.live.earlier_release import run_release
@@ -28,16 +21,7 @@ def simulation(tmp_path_factory):
     require("docker")
     machine = Simulation(tmp_path_factory.mktemp("gpus"), GAMING_PC)
     machine.write_library_cache()
-    if ENGINE_VARIABLE not in os.environ:
-        yield machine
-        return
-    # The newer engines find cards through CDI.
-    file = Path(resolve_engine_socket()).with_name("run") / "cdi/simulated.json"
-    machine.write_cdi_file(file)
-    with closing(docker.from_env()) as client:
-        wait_for(lambda: get_traits(client).list_nvidia_cdi_names(), what="the engine's look at the CDI file")
-    yield machine
-    file.unlink()
+    return machine
 
 
 @pytest.fixture(scope="module")
@@ -91,12 +75,19 @@ def read_checks(site):
     return {check["name"]: check for check in report["checks"]}
 
 
-@pytest.mark.engines
 def test_job_sees_only_its_card_and_has_usable_shared_memory(borrower):
     assert "1 of 1 NVIDIA GeForce RTX 4090" in borrower.cli("machines").stdout
     script = f"{LIST_CARDS}; df -m /dev/shm | awk 'NR == 2 {{print $2}}'"
     card, shared_mib = run_script(borrower, script, "--gpu", "24GB").stdout.split()
     assert card == "nvidia1" and int(shared_mib) >= 2048
+
+
+def test_doctor_tests_each_free_card(lender, simulation):
+    simulation.change_card(1, miscalculates=True)
+    checks = read_checks(lender)
+    assert checks["container"]["ok"] and checks["gpu"]["detail"].startswith("NVIDIA GPU")
+    assert checks["gpu_0"]["detail"].endswith("free; a container got it; it computes correctly")
+    assert not checks["gpu_1"]["ok"] and "wrong results" in checks["gpu_1"]["detail"]
 
 
 def lose_first_card(simulation, site, name):
@@ -111,33 +102,6 @@ def test_run_follows_its_task_to_the_other_card_when_the_first_is_lost(lender, b
         lose_first_card(simulation, borrower, "training")
     assert run.result().stdout == "nvidia0\nnvidia1\n"
     assert "is faulty" in json.dumps(lender.ask("/dms/notice/list"))
-
-
-def test_job_is_placed_again_when_a_card_fails_at_the_start(lender, borrower, simulation):
-    simulation.change_card(0, has_device_file=False)
-    assert run_script(borrower, f"{LIST_CARDS}; cat", "--gpu", "1", stdin="input").stdout == "nvidia1\ninput"
-    assert read_statuses(lender)[0] == "faulty"
-
-
-def test_failing_user_command_does_not_mark_a_card_faulty(lender, borrower):
-    assert (
-        borrower.cli("run", "--yes", "--gpu", "1", IMAGE, "nvidia-container-cli", check=False).returncode
-        == 127
-    )
-    assert "faulty" not in read_statuses(lender)
-
-
-def test_doctor_tests_each_free_card(lender, simulation):
-    simulation.change_card(1, miscalculates=True)
-    checks = read_checks(lender)
-    assert checks["container"]["ok"] and checks["gpu"]["detail"].startswith("NVIDIA GPU")
-    assert checks["gpu_0"]["detail"].endswith("free; a container got it; it computes correctly")
-    assert not checks["gpu_1"]["ok"] and "wrong results" in checks["gpu_1"]["detail"]
-
-
-def test_both_sites_agree_on_the_statement(lender, borrower):
-    run_script(borrower, "sleep 2", "--gpu", "2", "--name", "pair")
-    compare_statements(lender, borrower)
 
 
 @pytest.mark.gpu

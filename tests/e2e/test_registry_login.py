@@ -28,7 +28,6 @@ def guarded(site: Site, tmp_path: Path, docker_client: DockerClient) -> Iterator
         yield made
 
 
-@pytest.mark.engines
 def test_registry_login_lets_its_owner_run_private_images(
     site: Site, guarded: Registry, tmp_path: Path, docker_client: DockerClient
 ) -> None:

@@ -147,15 +147,10 @@ def push_platforms(host: str, name: str, architectures: Sequence[str]) -> str:
 
 
 class Relay:
-    """Carries a TCP port to another, or to a unix socket, at a limited rate (0: none), until it is cut.
+    """Carries a TCP port to another, or to a unix socket, at a limited rate (0: none), until it is cut."""
 
-    After `most_bytes` of answers (0: no limit) it is `stalled`: connections stay open, and nothing comes any more.
-    """
-
-    def __init__(self, target: int | Path, bytes_per_s: int, port: int = 0, most_bytes: int = 0) -> None:
+    def __init__(self, target: int | Path, bytes_per_s: int, port: int = 0) -> None:
         relay = self
-        self.stalled = threading.Event()
-        self._most, self._carried = most_bytes, 0
         self._open: list[socket.socket] = []
         self._cut = threading.Event()
 
@@ -179,10 +174,6 @@ class Relay:
     def _pump(self, source: socket.socket, sink: socket.socket, bytes_per_s: int) -> None:
         with suppress(OSError):
             while not self._cut.is_set() and (data := source.recv(16_384)):
-                self._carried += len(data)
-                if self._most and self._carried > self._most:
-                    self.stalled.set()
-                    self._cut.wait()
                 sink.sendall(data)
                 if bytes_per_s:
                     time.sleep(len(data) / bytes_per_s)
@@ -209,11 +200,9 @@ def connect(target: int | Path) -> socket.socket:
 
 
 @contextmanager
-def run_relay(
-    target: int | Path, bytes_per_s: int = 0, port: int = 0, most_bytes: int = 0
-) -> Iterator[Relay]:
+def run_relay(target: int | Path, bytes_per_s: int = 0, port: int = 0) -> Iterator[Relay]:
     """A relay for the time of a block."""
-    made = Relay(target, bytes_per_s, port, most_bytes)
+    made = Relay(target, bytes_per_s, port)
     try:
         yield made
     finally:

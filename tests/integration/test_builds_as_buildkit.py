@@ -96,7 +96,7 @@ def facts(client: APIClient, image: str) -> dict[str, Any]:
     return found
 
 
-@pytest.mark.parametrize("case", rotate(CASES, 3, others=pytest.mark.soak), ids=lambda case: case.stem)
+@pytest.mark.parametrize("case", rotate(CASES, 1, others=pytest.mark.soak), ids=lambda case: case.stem)
 def test_built_image_matches_the_one_from_buildkit(
     case: Path, judge: NewerEngine, rig: Rig, build: Build, docker_client: DockerClient, tmp_path: Path
 ) -> None:

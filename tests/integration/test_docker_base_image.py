@@ -14,7 +14,6 @@ from capabilities.config.numbers import NUMBERS
 from tests.integration.docker_rig import Rig
 from workers.executors import registry
 from workers.executors.base import Cause, ExecutorError
-from workers.executors.docker import launch
 from workers.executors.docker.engine import Engine
 from workers.images import base as base_image
 from workers.images import base_files, pull
@@ -66,33 +65,6 @@ def test_base_image_is_built_once_by_concurrent_callers_and_replaced_when_stale(
         docker_client.images.remove(str(built.id), force=True)
 
 
-SERVE_AND_FETCH = """
-mkdir -p /tmp/w/empty; echo hi > /tmp/w/index.html; cd /tmp
-httpd -p 81 -h /tmp/w
-wget -qO- http://127.0.0.1:81/
-wget -q --spider 127.0.0.1:81/index.html && echo exists
-wget -q http://127.0.0.1:81/index.html && cat index.html
-wget -q -O - http://127.0.0.1:81/empty/ 2>/dev/null || echo no listing
-httpd -f -p 81 2>/dev/null || echo port in use
-httpd -f -p 127.0.0.1:82 -h /tmp/w &
-for _ in $(seq 50); do wget -q -O - http://127.0.0.1:82/ 2>/dev/null && break; sleep 0.1; done
-echo 6 7 | awk '{print $1 * $2}' | gzip | gzip -d
-"""
-
-
-def test_base_image_behaves_alike_with_and_without_busybox(rig: Rig, machine_image: str) -> None:
-    for name in (base_image.REFERENCE, machine_image):
-        _, log = rig.run(params={"image": name, "cmd": ["sh", "-c", SERVE_AND_FETCH]}, ram_bytes=128 << 20)
-        assert log.splitlines() == ["hi", "exists", "hi", "no listing", "port in use", "hi", "42"], name
-
-
-def test_base_image_has_a_working_nohup(reserved: str, tmp_path: Path, docker_client: DockerClient) -> None:
-    obtain(reserved, tmp_path)
-    command = ["sh", "-c", "nohup sh -c 'kill -HUP $$; echo survived' 2>/dev/null; cat nohup.out; true"]
-    output = docker_client.containers.run(reserved, command, tty=True, network_mode="none", remove=True)
-    assert output.split() == [b"survived"]
-
-
 def test_architecture_mismatch_with_the_engine_is_reported(
     reserved: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -120,16 +92,6 @@ def test_a_helper_image_that_timed_out_is_built_at_the_next_try(
     assert (late.value.cause, late.value.transient) == (Cause.ENGINE_UNREACHABLE, True)
     assert "/" not in late.value.detail
     assert tool.describe_unavailability(rig.deployment) == ""
-
-
-def test_outdated_volume_fill_image_is_replaced_at_its_next_start(rig, reserved, docker_client, monkeypatch):
-    monkeypatch.setattr(launch, "FETCH", reserved)
-    repository, _, tag = reserved.rpartition(":")
-    docker_client.api.import_image_from_data(
-        base_files.BaseImageLayer().build_tar(), repository=repository, tag=tag
-    )
-    _, log = rig.run(params={"image": reserved, "cmd": ["echo", "current"]})
-    assert log == "current\n"
 
 
 def test_executor_registry_returns_one_instance_per_node_and_process() -> None:

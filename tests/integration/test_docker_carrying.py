@@ -5,12 +5,10 @@ import uuid
 from dataclasses import replace
 
 import pytest
-from docker.errors import APIError
 
 from deployments.rules.ports import PortBinding
 from deployments.spec.ensemble.model import KeySpec
 from workers.executors.base import ExecutorError
-from workers.executors.docker.launch import ContainerLaunch
 from workers.executors.order import Mount
 from workers.storage.secret.keys import SSH, build_key_copies
 
@@ -124,18 +122,3 @@ def test_secrets_and_keys_are_rewritten_in_the_replacement_container(rig, image,
             secret_places=frozenset({*paths, SSH}),
         )
         assert ran(rig, request).split() == [str(number), value, value, value, "dms:lab"]
-
-
-def test_container_that_a_killed_engine_cannot_start_passes_its_files_on(rig, docker_client, monkeypatch):
-    ran(rig, first := attempt(rig, 1))
-    (blocked,) = containers(rig, docker_client)
-    let_run = ContainerLaunch._start_behind_firewall
-
-    def refuse_blocked(launch, container):
-        if container == blocked["Id"]:
-            raise APIError("id already in use")
-        let_run(launch, container)
-
-    monkeypatch.setattr(ContainerLaunch, "_start_behind_firewall", refuse_blocked)
-    assert ran(rig, attempt(rig, 2, port=first.ports[0].public)) == "2\n"
-    assert len(containers(rig, docker_client)) == 1

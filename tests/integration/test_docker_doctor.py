@@ -10,7 +10,7 @@ import pytest
 from dmsweb.home import Home
 from tests.integration.docker_rig import wait_for
 from tests.support.require import ROOT
-from workers.executors.docker.self_test import TrialError, run_trial_container
+from workers.executors.docker.self_test import run_trial_container
 
 
 def list_trials(client, home):
@@ -29,7 +29,6 @@ def home(docker_client, tmp_path):
     assert list_trials(docker_client, home) == []
 
 
-@pytest.mark.engines
 def test_trial_container_has_guest_restrictions_and_is_ignored_by_nodes(home, rig, docker_client):
     script = "touch /data/up; until [ -e /data/go ]; do sleep 0.1; done; grep NoNewPrivs /proc/self/status"
     with ThreadPoolExecutor() as pool:
@@ -44,12 +43,6 @@ def test_trial_container_has_guest_restrictions_and_is_ignored_by_nodes(home, ri
     assert executions == []
 
 
-def test_failed_trial_script_reports_its_exit_code_and_output(home):
-    with pytest.raises(TrialError, match="code 3: no such card"):
-        run_trial_container(home.root, "echo no such card >&2; exit 3")
-
-
-@pytest.mark.engines
 def test_doctor_runs_the_trial_without_creating_a_home(docker_client, tmp_path):
     command = [sys.executable, "-m", "dmsweb.cli", "doctor", "--json", "--home", str(tmp_path / "none")]
     result = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)

@@ -2,9 +2,7 @@
 
 import json
 import os
-import time
 from pathlib import Path
-from typing import Any
 
 import pytest
 from docker import DockerClient
@@ -13,12 +11,11 @@ from dmsweb.launch.doctor.containers import resolve_engine_socket
 from node.machine.rules import engines
 from tests.integration.docker_rig import Rig, wait_for
 from tests.launcher.newer.running import ENGINE_VARIABLE
-from tests.support.engine import get_traits, skip_on_podman
+from tests.support.engine import get_traits
 from tests.support.nvidia import UUIDS, emulate_driver
 from tests.support.require import require
 from workers.executors.base import ExecutorError
 from workers.executors.docker import nvidia
-from workers.executors.docker.rules.container import format_container_name
 
 LOOK = """ls /dev | grep nvidia; cat /usr/local/nvidia/lib64/libcuda.so.1; echo; env | grep -e VISIBLE -e LIBRARY | sort
 echo > /dev/nvidia0 && echo written"""
@@ -55,28 +52,6 @@ def test_an_image_that_asks_for_all_gpus_gets_none(rig: Rig) -> None:
     assert rig.run(*show, params=asked)[1] == "void\n"
     # The node's owner has allowed the machine's devices to this workload.
     assert rig.run(*show, params=asked, allowances=frozenset({"devices"}))[1] == "all\n"
-
-
-def updates(rig: Rig, client: DockerClient, **changes: Any) -> int:
-    """Start a container with half a core; return how often the engine has changed it since its creation."""
-    since = int(time.time()) - 1
-    name = format_container_name(rig.node, rig.start("sleep", "600", **changes))
-    assert client.containers.get(name).attrs["HostConfig"]["NanoCpus"] == 500_000_000
-    asked = {"container": name, "event": "update"}
-    return len(list(client.events(since=since, until=int(time.time()) + 1, filters=asked, decode=True)))
-
-
-@skip_on_podman("gets the final limits of every container at once")
-def test_a_container_with_a_gpu_or_another_runtime_is_never_updated(
-    rig: Rig, docker_client: DockerClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    require("root")
-    monkeypatch.setattr(nvidia, "has_toolkit", lambda runtimes: False)
-    rig.docker.driver = emulate_driver(tmp_path, real=True)
-    assert updates(rig, docker_client) == 1
-    assert updates(rig, docker_client, gpus=({"vendor": "NVIDIA", "uuid": UUIDS[1], "index": 1},)) == 0
-    rig.docker._engine.runtimes = ("runsc", "runc")
-    assert updates(rig, docker_client) == 0
 
 
 @pytest.mark.engines

@@ -229,7 +229,6 @@ def thesis(rig: Rig, public: Registry, docker_client: DockerClient) -> Iterator[
         docker_client.images.remove(str(image.id), force=True)
 
 
-@pytest.mark.engines
 def test_guest_runs_a_manually_built_image_only_if_it_is_offered(
     rig: Rig, thesis: str, docker_client: DockerClient
 ) -> None:

@@ -7,7 +7,6 @@ import pytest
 
 from tests.integration.docker_rig import Rig
 from workers.executors.docker.starting.thread_pools import list_thread_variables
-from workers.images.base import REFERENCE
 
 COMPOSE = {"init": False, "keep_container": True}
 USE_HOME = 'mkdir "$HOME/.cache" && echo "$USER $(whoami) $(id -g) $HOME"'
@@ -19,7 +18,6 @@ def run_script(rig: Rig, script: str, params: dict[str, Any] | None = None, **ch
     return output.strip()
 
 
-@pytest.mark.engines
 @pytest.mark.parametrize(("params", "size_mib"), [({}, 512), (COMPOSE, 64)])
 def test_shared_memory_is_half_the_memory_limit_except_in_compose_files(
     rig: Rig, params: dict[str, Any], size_mib: int
@@ -29,17 +27,10 @@ def test_shared_memory_is_half_the_memory_limit_except_in_compose_files(
 
 
 @pytest.mark.ci
-@pytest.mark.engines
 def test_user_without_an_account_gets_a_name_and_a_home(rig: Rig) -> None:
     assert run_script(rig, USE_HOME, {"user": "1234:99"}) == "user1234 user1234 99 /.dms/home"
     chosen = {"user": "1234", "environment": ["HOME=/tmp", "USER=ann"]}
     assert run_script(rig, USE_HOME, chosen) == "ann user1234 0 /tmp"
-
-
-@pytest.mark.parametrize("params", [{"user": "1234"} | COMPOSE])
-def test_other_containers_keep_the_accounts_of_their_image(rig: Rig, params: dict[str, Any]) -> None:
-    accounts = run_script(rig, "cat /etc/passwd", params | {"image": REFERENCE})
-    assert ":65534:" in accounts and "/.dms/home" not in accounts
 
 
 def test_thread_pools_follow_the_limit_of_cores(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:

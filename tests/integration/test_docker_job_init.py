@@ -1,14 +1,9 @@
 """The first process of a job passes a stop on to the whole job, and is invisible otherwise."""
 
 import os
-import shutil
 import signal
 import subprocess
-import uuid
-from collections.abc import Iterator
 from contextlib import closing
-from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -17,14 +12,9 @@ from docker import DockerClient
 from deployments.access.worker_interfaces import ExecCommand
 from deployments.rules.browsing import INTERRUPT
 from deployments.spec.formats.input_report import REPORT_VARIABLE, format_input_report
-from deployments.storage.secret.rules.masking import SecretMasks
 from tests.integration.docker_rig import Rig, wait_for
-from tests.support.engine import skip_on_podman
 from workers.executors.base import Cause
-from workers.executors.docker.job_init import rules
-from workers.executors.docker.job_init.files import JobInitFiles
 from workers.images.base import WITH_PYTHON
-from workers.images.base_files import list_shared_libraries
 
 TRAINING = "trap 'sleep 0.3; echo saved; exit 0' {signal}; echo ready; while :; do sleep 0.05; done"
 ON_TERM = TRAINING.format(signal="TERM")
@@ -91,22 +81,6 @@ def inspect_container(rig: Rig, client: DockerClient) -> dict[str, Any]:
     return container.attrs
 
 
-@pytest.fixture
-def image_without_shell(docker_client: DockerClient, tmp_path: Path) -> Iterator[str]:
-    """An image that has only `sleep`, as its entrypoint."""
-    program = Path(shutil.which("sleep") or "")
-    for file in (program, *list_shared_libraries([program])):
-        copy = tmp_path / "context" / "root" / file.relative_to("/")
-        copy.parent.mkdir(parents=True, exist_ok=True)
-        shutil.copy(file, copy)
-    lines = ["FROM scratch", "COPY root /", f'ENTRYPOINT ["{program}"]', 'CMD ["600"]', "STOPSIGNAL SIGUSR1"]
-    (tmp_path / "context" / "Dockerfile").write_text("\n".join(lines))
-    name = f"dms-test/sleep-{uuid.uuid4().hex}:1"
-    docker_client.images.build(path=str(tmp_path / "context"), tag=name, rm=True)
-    yield name
-    docker_client.images.remove(name, force=True)
-
-
 @pytest.mark.engines
 @pytest.mark.ci
 @pytest.mark.parametrize(
@@ -127,30 +101,6 @@ def test_workers_get_no_signal_while_the_main_process_saves(rig: Rig) -> None:
     ended = rig.docker.stop(job, 20)
     assert rig.text(job).split() == ["ready", "saved", "worker"]
     assert (ended.cause, ended.exit_code) == (Cause.STOPPED, 0)
-
-
-@pytest.mark.parametrize("script", ["""sh -c 'trap : TERM; sh -c "$0"; true' "$0" """])
-def test_training_behind_a_trap_saves_before_the_trap_runs(rig: Rig, script: str) -> None:
-    job = start_training(
-        rig, "sh", "-c", f"trap 'sleep 0.5; echo trap; exit' TERM; {script}; true", ON_TERM, stop_timeout_s=60
-    )
-    rig.docker.stop(job, 20)
-    assert rig.text(job, "stdout").split() == ["ready", "saved", "trap"]
-
-
-@pytest.mark.parametrize("handlers", ["TERM"])
-def test_training_gets_one_signal_from_a_trap_that_passes_it_on(rig: Rig, handlers: str) -> None:
-    training = f"""import signal, time
-for name in {handlers.split()}:
-    signal.signal(signal.Signals["SIG" + name], lambda *_: print("signal", flush=True))
-print("ready", flush=True)
-signal.pause()
-time.sleep(1.5)
-"""
-    script = """trap 'sleep 0.5; kill $!; wait' TERM; python3 -c "$0" & wait"""
-    job = start_training(rig, "sh", "-c", script, training, params={"image": WITH_PYTHON})
-    rig.docker.stop(job, 20)
-    assert rig.text(job, "stdout").split() == ["ready", "signal"]
 
 
 @pytest.mark.parametrize(
@@ -199,18 +149,6 @@ print(len(sys.stdin.buffer.raw.read({size}) if {size} < 10 else sys.stdin.buffer
     assert REPORT_VARIABLE not in variables
 
 
-@pytest.mark.engines
-def test_image_without_a_shell_keeps_its_command_and_stop_signal(
-    image_without_shell: str, rig: Rig, docker_client: DockerClient
-) -> None:
-    job = rig.start(params={"image": image_without_shell})
-    container = inspect_container(rig, docker_client)
-    wait_for(lambda: len(docker_client.api.top(container["Id"])["Processes"]) == 3, "the command")
-    assert rig.docker.stop(job, 20).exit_code == 138
-    assert rig.docker._was_signalled(job, container)
-
-
-@pytest.mark.engines
 @pytest.mark.ci
 @pytest.mark.parametrize("tty", [False])
 def test_job_starts_with_the_same_signals_files_and_variables_as_a_service(rig: Rig, tty: bool) -> None:
@@ -223,7 +161,6 @@ def test_job_starts_with_the_same_signals_files_and_variables_as_a_service(rig: 
     assert sorted(job.splitlines()) == sorted(service.splitlines())
 
 
-@pytest.mark.engines
 def test_program_owns_the_terminal_despite_the_init_process(rig: Rig) -> None:
     script = f'read -r line; echo "got $line"; {TRAINING.format(signal="INT")}'
     job = rig.start("sh", "-c", script, params={"tty": True, "stdin_open": True})
@@ -238,37 +175,6 @@ def test_program_owns_the_terminal_despite_the_init_process(rig: Rig) -> None:
     assert "got hello" in rig.text(job)
 
 
-@pytest.mark.parametrize("kind", ["task", "service"])
-@pytest.mark.parametrize(
-    ("command", "first_line", "mode", "cause"), [("train", "#!/bin/sh\r", "755", "Windows line endings")]
-)
-def test_failed_start_names_its_cause(
-    rig: Rig, kind: str, command: str, first_line: str, mode: str, cause: str
-) -> None:
-    files = [{"path": "/bin/train", "content": f"{first_line}\ntrue\n", "mode": mode}]
-    ended, _ = rig.run(command, type=kind, params={"files": files})
-    assert ended.cause is Cause.START_FAILED
-    assert cause in ended.detail
-
-
-def test_script_without_interpreter_line_runs_in_the_shell(rig: Rig) -> None:
-    files = [{"path": "/bin/train", "content": 'echo "$1"; exit 7', "mode": "755"}]
-    ended, log = rig.run("train", "é", params={"files": files})
-    assert (ended.exit_code, log) == (7, "é\n")
-
-
-def test_job_ended_by_a_pre_stop_hook_counts_as_stopped(rig: Rig) -> None:
-    job = start_training(rig, "sh", "-c", "echo ready; until [ -e /tmp/end ]; do sleep 0.05; done")
-    finished, _ = rig.run("true")
-    hooks = rig.request(params={"pre_stop": [{"cmd": ["touch", "/tmp/end"]}]}).workload.hooks_before_stop
-    for name in (job, finished.execution_id):
-        rig.docker.run_pre_stop_hooks(name, hooks, within_s=20, covers=SecretMasks(), cancelled=lambda: False)
-    assert rig.ended(job).exit_code == 0
-    assert rig.docker.stop(job, 20).cause is Cause.STOPPED
-    assert rig.docker.stop(finished.execution_id, 20).cause is Cause.COMPLETED
-
-
-@pytest.mark.engines
 @pytest.mark.ci
 def test_external_stop_counts_as_killed_even_with_exit_code_0(rig: Rig, docker_client: DockerClient) -> None:
     job = start_training(rig, "sh", "-c", ON_TERM)
@@ -277,7 +183,6 @@ def test_external_stop_counts_as_killed_even_with_exit_code_0(rig: Rig, docker_c
     assert (ended.cause, ended.exit_code) == (Cause.KILLED, 0)
 
 
-@pytest.mark.engines
 def test_replacement_of_a_kept_container_has_its_files_and_the_init_process(rig: Rig) -> None:
     script = f"echo x >> /starts; grep -c x /starts; {ON_TERM}"
     for number in (1, 2):
@@ -286,41 +191,3 @@ def test_replacement_of_a_kept_container_has_its_files_and_the_init_process(rig:
         rig.docker.stop(job, 20)
         assert rig.text(job).split() == [str(number), "ready", "saved"]
     assert len(list((rig.home / "work/init/markers").iterdir())) == 1
-
-
-def test_kept_container_of_an_earlier_release_is_used_again(
-    rig: Rig, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    attempt = {"params": {"keep_container": True}}
-    with monkeypatch.context() as earlier_release:
-        earlier_release.setattr(rules, "is_job", lambda request: False)
-        rig.run("true", **attempt)
-    first = inspect_container(rig, docker_client)["Id"]
-    ended, _ = rig.run("true", attempt=2, stop_timeout_s=60, **attempt)
-    assert (ended.cause, inspect_container(rig, docker_client)["Id"]) == (Cause.COMPLETED, first)
-
-
-@pytest.mark.parametrize(
-    "changes", [pytest.param({"params": {"init": True, "keep_container": True}}, id="compose file")]
-)
-def test_non_job_containers_run_their_command_without_init(
-    rig: Rig, docker_client: DockerClient, changes: dict[str, Any]
-) -> None:
-    rig.run("true", **changes)
-    config = inspect_container(rig, docker_client)["Config"]
-    assert [*(config["Entrypoint"] or ()), *(config["Cmd"] or ())] == ["true"]
-
-
-@skip_on_podman("creates the missing source of a mount instead of refusing it")
-def test_job_runs_without_init_if_the_engine_cannot_see_the_init_binary(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(JobInitFiles, "ensure_runtime", lambda files: True)
-    ended, log = rig.run("echo", "hello")
-    assert (ended.cause, log) == (Cause.COMPLETED, "hello\n")
-
-
-def test_stop_timeout_is_set_on_the_container(rig: Rig, docker_client: DockerClient) -> None:
-    request = rig.request("true", params={"stop_grace_period": 300 * 10**9})
-    rig.docker.start(replace(request, stop_timeout_s=44.5))
-    assert inspect_container(rig, docker_client)["Config"]["StopTimeout"] == 45

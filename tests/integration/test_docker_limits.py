@@ -102,7 +102,6 @@ def test_a_kernel_without_cpu_quota_runs_containers(rig: Rig, tmp_path: Path, sa
         assert docker.check_availability().unlimited == ["CPU"]
 
 
-@pytest.mark.engines
 def test_a_kernel_without_a_memory_controller_runs_containers(rig: Rig, tmp_path: Path) -> None:
     with limited(tmp_path / "engine.sock", MemoryLimit=False, CpuCfsQuota=False) as engine:
         docker = DockerExecutor(rig.node, rig.home, engine=engine)
@@ -114,7 +113,6 @@ def test_a_kernel_without_a_memory_controller_runs_containers(rig: Rig, tmp_path
         assert (limits["Memory"], limits["NanoCpus"], limits["PidsLimit"] > 0) == (0, 0, True)
 
 
-@pytest.mark.engines
 def test_refused_ulimits_do_not_affect_the_next_container(rig: Rig, tmp_path: Path) -> None:
     with limited(tmp_path / "engine.sock", CpuCfsQuota=False) as engine:
         docker = DockerExecutor(rig.node, rig.home, engine=engine)

@@ -30,7 +30,6 @@ def test_tail_counts_a_line_that_was_written_in_pieces_once(rig: Rig) -> None:
     assert b"".join(rig.docker.read_logs(execution_id, stream="stdout", tail=1)) == b"epoch 1: done\n"
 
 
-@pytest.mark.engines
 @pytest.mark.ci
 def test_stdout_and_stderr_are_separate_and_tail_returns_the_last_lines(rig: Rig) -> None:
     execution_id = rig.start("sh", "-c", "for i in 1 2 3; do echo out $i; echo err $i >&2; done")
@@ -129,7 +128,6 @@ def uncached(availability):
     return fresh
 
 
-@pytest.mark.engines
 def test_logs_have_timestamps_and_filter_by_since_and_until(rig: Rig) -> None:
     execution_id = rig.start("sh", "-c", "echo one; sleep 0.6; echo two >&2; sleep 0.6; echo three")
     rig.ended(execution_id)

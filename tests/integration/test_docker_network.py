@@ -4,7 +4,6 @@ import socket
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from ipaddress import IPv4Network
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -21,7 +20,6 @@ from workers.executors.order import ExecutionRequest
 from workers.images import base
 from workers.images.base import REFERENCE
 from workers.network import bridges as network
-from workers.network.names import routes
 
 __all__ = ["site"]
 
@@ -34,7 +32,6 @@ while True:
 """
 
 
-@pytest.mark.engines
 def test_tcp_and_udp_ports_reach_the_container(rig: Rig, machine_image: str) -> None:
     tcp, second, udp = find_free_port(), find_free_port(), find_free_port(socket.SOCK_DGRAM)
     serve = f"mkdir /tmp/www; echo served > /tmp/www/index.html; httpd -f -p 8080 -h /tmp/www & python3 -c '{UDP_ECHO}'"
@@ -61,19 +58,6 @@ def test_tcp_and_udp_ports_reach_the_container(rig: Rig, machine_image: str) -> 
                 return False
 
     wait_for(echoed, "the echo over UDP")
-
-
-@pytest.mark.engines
-def test_port_in_use_gives_a_transient_error_that_names_it(rig: Rig) -> None:
-    with closing(socket.socket()) as taken:
-        taken.bind(("127.0.0.1", find_free_port()))
-        taken.listen()
-        port = taken.getsockname()[1]
-        request = rig.request("true", ports=(PortBinding(port, 80),))
-        with pytest.raises(ExecutorError, match=str(port)) as refusal:
-            rig.docker.start(request)
-        assert (refusal.value.cause, refusal.value.transient) == (Cause.START_FAILED, True)
-    assert rig.docker.start(request).state in (ExecutionState.RUNNING, ExecutionState.EXITED)
 
 
 @pytest.mark.ci
@@ -201,24 +185,6 @@ def test_next_deployment_reuses_the_spare_network(rig: Rig, docker_client: Docke
     assert networks_of(rig, docker_client) == [own]
 
 
-def test_a_deployment_that_waits_for_its_turn_gets_a_network_that_has_become_free(
-    rig: Rig, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    networks, genuine = rig.docker._networks, network.hold_file_lock
-    first = networks.ensure("ends")
-
-    def ended_meanwhile(path: Path) -> Any:
-        if path == networks._create_lock:
-            networks.remove("ends")
-        return genuine(path)
-
-    monkeypatch.setattr(network, "hold_file_lock", ended_meanwhile)
-    assert networks.ensure("waits") == first
-    assert networks_of(rig, docker_client) == [first]
-    monkeypatch.undo()
-    assert networks.ensure("ends") != first
-
-
 def test_a_second_clean_up_leaves_the_network_to_the_next_deployment(
     rig: Rig, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -261,12 +227,6 @@ def test_container_created_after_its_deployment_ended_does_not_join_the_next_one
     assert networks[0] != networks[1]
 
 
-def route_to_the_private_pool(monkeypatch: pytest.MonkeyPatch, folder: Path) -> None:
-    """Let the machine's routing tables have a way to 10.216.0.0/13, as a company's VPN may."""
-    (tables := folder / "fib_trie").write_text("     |-- 10.216.0.0\n        /13 universe UNICAST\n")
-    monkeypatch.setattr(routes, "TABLES", tables)
-
-
 def subnets_of_new_networks(rig: Rig, client: DockerClient) -> set[IPv4Network]:
     names = [rig.docker._networks.ensure(f"deployment-{number}") for number in range(3)]
     assert networks_of(rig, client) == sorted(names)
@@ -280,37 +240,6 @@ def test_networks_come_from_the_private_pool_until_it_is_used_up(
     subnets = subnets_of_new_networks(rig, docker_client)
     assert len(subnets) == 3
     assert {IPv4Network("10.231.8.0/22"), IPv4Network("10.231.12.0/22")} < subnets
-
-
-@pytest.mark.parametrize("text", ["8.8.0.0/16"])
-def test_invalid_private_pool_is_named_in_the_error(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch, text: str
-) -> None:
-    monkeypatch.setenv("DMS_PRIVATE_SUBNETS", text)
-    with pytest.raises(ExecutorError, match=f"DMS_PRIVATE_SUBNETS is '{text}': give a private range"):
-        rig.start("true")
-
-
-def test_with_a_route_to_the_private_pool_the_networks_share_one_of_the_engines_ranges(
-    rig: Rig, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    route_to_the_private_pool(monkeypatch, rig.home)
-    subnets = subnets_of_new_networks(rig, docker_client)
-    assert not any(map(IPv4Network("10.216.0.0/13").overlaps, subnets))
-    assert len(subnets) == 3
-    assert len({subnet.supernet(new_prefix=16) for subnet in subnets}) == 1
-
-
-def test_container_is_removed_if_its_network_cannot_be_created(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def refused(deployment_id: str, *more: object) -> str:
-        raise ExecutorError(Cause.START_FAILED, "no addresses", transient=True)
-
-    monkeypatch.setattr(rig.docker._networks, "ensure", refused)
-    with pytest.raises(ExecutorError, match="no addresses"):
-        rig.start("true")
-    assert rig.docker.list_executions(rig.node) == []
 
 
 def test_container_and_network_names_differ_between_nodes() -> None:

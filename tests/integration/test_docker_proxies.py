@@ -37,7 +37,6 @@ def parse_proxies(output):
     return dict(pairs)
 
 
-@pytest.mark.engines
 @pytest.mark.parametrize("per_engine", [True])
 def test_proxy_variables_match_those_of_the_docker_client(rig, configure, per_engine):
     engine = Engine()

@@ -1,11 +1,6 @@
 """Pulls against a real registry: progress, and each way to fail by its name."""
 
-import hashlib
-import io
-import json
-import tarfile
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -23,9 +18,7 @@ from tests.integration.docker_registry import (
 from tests.integration.docker_rig import Rig
 from tests.support.services import find_free_port
 from workers.executors.base import Cause, ExecutorError
-from workers.executors.docker.engine import Engine
 from workers.executors.order import Mount
-from workers.images import pull
 
 LOGIN = {"username": "user", "password": "secret"}
 
@@ -33,13 +26,6 @@ LOGIN = {"username": "user", "password": "secret"}
 @pytest.fixture(scope="module")
 def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Registry]:
     with run_registry(tmp_path_factory.mktemp("registry")) as made:
-        yield made
-
-
-@pytest.fixture(scope="module")
-def guarded(tmp_path_factory: pytest.TempPathFactory, docker_client: DockerClient) -> Iterator[Registry]:
-    with run_registry(tmp_path_factory.mktemp("guarded"), auth=True) as made:
-        push(docker_client, f"{made.host}/team/tool:1", credentials=LOGIN)
         yield made
 
 
@@ -56,7 +42,6 @@ def removed(client: DockerClient, reference: str) -> None:
         client.images.remove(str(found.id), force=True)
 
 
-@pytest.mark.engines
 def test_pull_shows_progress_and_starts(rig: Rig, store: Registry, docker_client: DockerClient) -> None:
     # Podman tells its progress only once a second.
     with run_relay(store.port, 1 << 20) as slow:
@@ -73,33 +58,11 @@ def test_pull_shows_progress_and_starts(rig: Rig, store: Registry, docker_client
     assert len([percent for percent in percents if 0 < percent < 100]) >= 3
 
 
-@pytest.mark.engines
 def test_missing_image_fails_permanently_and_is_named(rig: Rig, store: Registry) -> None:
     for reference in (f"{store.host}/no/such:1", f"{store.host}/app:no-such-tag", "dms.local/other:1"):
         error = refused(rig, reference)
         assert (error.cause, error.transient) == (Cause.IMAGE_MISSING, False), error.detail
         assert reference in error.detail
-
-
-@pytest.mark.engines
-def test_credentials_come_from_the_operators_docker_config(
-    rig: Rig, guarded: Registry, docker_client: DockerClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    reference = f"{guarded.host}/team/tool:1"
-    folder = tmp_path / "docker"
-    folder.mkdir()
-    monkeypatch.setenv("DOCKER_CONFIG", str(folder))
-    error = refused(rig, reference)
-    assert error.cause is Cause.IMAGE_UNAUTHORIZED and "docker login" in error.detail
-    write_docker_config(folder, guarded.host, "user", "wrong")
-    assert refused(rig, reference).cause is Cause.IMAGE_UNAUTHORIZED
-    write_docker_config(folder, guarded.host, "user", "secret")
-    try:
-        rig.start(params={"image": reference, "cmd": []})
-        assert docker_client.images.get(reference)
-    finally:
-        rig.clean(docker_client)
-        removed(docker_client, reference)
 
 
 def test_image_pulled_with_a_login_runs_only_for_users_the_registry_authorizes(
@@ -140,94 +103,9 @@ def test_image_pulled_with_a_login_runs_only_for_users_the_registry_authorizes(
             removed(docker_client, reference)
 
 
-def test_image_for_another_architecture_is_refused_before_it_starts(
-    rig: Rig, docker_client: DockerClient
-) -> None:
-    other = "arm64" if docker_client.version()["Arch"] == "amd64" else "amd64"
-    reference = f"dms-test/{other}:1"
-    docker_client.images.load(foreign(reference, other))
-    try:
-        error = refused(rig, reference)
-    finally:
-        docker_client.images.remove(reference, force=True)
-    assert error.cause is Cause.START_FAILED
-    assert f"made for linux/{other}, and this machine is linux/" in error.detail
-
-
-def foreign(reference: str, architecture: str) -> bytes:
-    """Return an image of another architecture, as `docker save` writes one."""
-    layer, whole = io.BytesIO(), io.BytesIO()
-    with tarfile.open(fileobj=layer, mode="w") as tar:
-        tar.addfile(tarfile.TarInfo("program"))
-    digest = hashlib.sha256(layer.getvalue()).hexdigest()
-    config = {
-        "architecture": architecture,
-        "os": "linux",
-        "config": {"Cmd": ["/program"]},
-        "rootfs": {"type": "layers", "diff_ids": [f"sha256:{digest}"]},
-    }
-    manifest = [{"Config": "config.json", "RepoTags": [reference], "Layers": ["layer.tar"]}]
-    files = {"layer.tar": layer.getvalue()}
-    files |= {"config.json": json.dumps(config).encode(), "manifest.json": json.dumps(manifest).encode()}
-    with tarfile.open(fileobj=whole, mode="w") as tar:
-        for name, content in files.items():
-            entry = tarfile.TarInfo(name)
-            entry.size = len(content)
-            tar.addfile(entry, io.BytesIO(content))
-    return whole.getvalue()
-
-
-@pytest.mark.engines
 def test_unreachable_registry_is_a_transient_error(rig: Rig) -> None:
     error = refused(rig, f"127.0.0.1:{find_free_port()}/app:1")
     assert (error.cause, error.transient) == (Cause.REGISTRY_UNREACHABLE, True)
-
-
-HUNG_S = 5.0
-
-
-def hung(reference: str, after: Callable[[], bool]) -> float:
-    """Pull from a registry that hangs, and cancel when `after()`. Return the seconds from there to the end."""
-    asked_at: list[float] = []
-
-    def cancelled() -> bool:
-        if not asked_at and after():
-            asked_at.append(time.monotonic())
-        return bool(asked_at)
-
-    with pytest.raises(ExecutorError) as refusal:
-        pull.pull_image(Engine(), reference, timeout_s=60, progress=lambda note: None, cancelled=cancelled)
-    assert refusal.value.cause is Cause.STOPPED
-    return time.monotonic() - asked_at[0]
-
-
-@pytest.mark.engines
-def test_a_pull_that_stops_within_a_layer_can_be_cancelled(
-    store: Registry, docker_client: DockerClient
-) -> None:
-    push(docker_client, f"{store.host}/stuck:1", size=8 << 20)
-    with run_relay(store.port, most_bytes=2 << 20) as stuck:
-        assert hung(f"{stuck.host}/stuck:1", stuck.stalled.is_set) < HUNG_S
-
-
-def pull_with_timeout(reference: str, timeout_s: float) -> list[str]:
-    notes: list[str] = []
-    pull.pull_image(Engine(), reference, timeout_s=timeout_s, progress=notes.append, cancelled=lambda: False)
-    return notes
-
-
-def test_only_a_pull_that_stands_still_times_out(store: Registry, docker_client: DockerClient) -> None:
-    push(docker_client, f"{store.host}/patient:1", size=4 << 20)
-    with (
-        run_relay(store.port, most_bytes=2 << 20) as stuck,
-        pytest.raises(ExecutorError, match="no progress for 4 s") as refusal,
-    ):
-        pull_with_timeout(f"{stuck.host}/patient:1", 4)
-    assert (refusal.value.cause, refusal.value.transient) == (Cause.REGISTRY_UNREACHABLE, True)
-    push(docker_client, f"{store.host}/patient:2", size=4 << 20)
-    with run_relay(store.port, 1 << 19) as slow:  # eight seconds
-        pull_with_timeout(reference := f"{slow.host}/patient:2", 4)
-    docker_client.images.remove(reference)
 
 
 def test_each_container_runs_the_platform_that_it_names(

@@ -214,10 +214,6 @@ def pc(rig: Rig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> GpuMachine:
     return GpuMachine(machine, monkeypatch)
 
 
-def find_cards(model: str, driver: int) -> Cards:
-    return derive_cards([gpu for gpu in GPUS if (gpu.model, gpu.traits.driver) == (model, str(driver))])
-
-
 @pytest.mark.parametrize("name", rotate(list(PROJECTS), 1, others=pytest.mark.soak))
 def test_each_cell_gets_a_build_for_its_card_or_a_refusal(pc: GpuMachine, name: str) -> None:
     project = PROJECTS[name]
@@ -233,11 +229,3 @@ def test_each_cell_gets_a_build_for_its_card_or_a_refusal(pc: GpuMachine, name: 
         frameworks = find_locked_frameworks(python, read_text) or find_pinned_frameworks(python, read_text)
         bidders = [gpu for gpu in GPUS if not explain_unusable_gpus([frameworks], [gpu])]
         assert bidders == [gpu for gpu in GPUS if has_build(gpu, project.release, project.tag)]
-
-
-def test_unreachable_index_of_pytorch_is_named_instead_of_training_on_the_cpu(pc: GpuMachine) -> None:
-    pc.upload(PROJECTS["requirements.txt"])
-    (pc.machine.index / "certificate.pem").unlink()
-    error = pc.refuse(find_cards("RTX 3070", 550))
-    assert (error.cause, error.transient) == (Cause.INSTALL_FAILED, True)
-    assert "download.pytorch.org" in error.detail

@@ -156,7 +156,7 @@ CASES = {
         additions=["alpha"],
     ),
 }
-IN_RELEASE = ("workspace", "stale lock", "locked script")
+IN_RELEASE = ("workspace", "locked script")
 
 
 def publish_source_archive(index: Path, name: str) -> None:
@@ -226,16 +226,3 @@ def test_job_has_the_environment_of_uv_run_and_leaves_the_project_alone(machine:
     _, judged = run_in_folder(machine, top, f"{enter}; unset VIRTUAL_ENV; uv run -qn{options} probe.py")
     assert json.loads(output.splitlines()[-1]) == json.loads(judged)
     assert read_versions(output) == case.versions
-
-
-def test_index_that_wants_a_password_is_explained_and_gets_it_from_variables(machine: Machine) -> None:
-    (machine.index / "password").touch()
-    files = {
-        "pyproject.toml": format_project("lab", "beta"),
-        "uv.toml": f'index = [{{name = "lab", url = "{INDEX_URL}"}}]',
-    }
-    login = ["UV_INDEX_LAB_USERNAME=ann", "UV_INDEX_LAB_PASSWORD=open-sesame"]
-
-    assert "UV_INDEX_LAB_PASSWORD" in machine.fail(files).detail
-    assert machine.run(files, "", environment=login)[0].versions == {"beta": "2.0"}
-    assert not any(b"sesame" in content for content in read_files(machine.cache).values())

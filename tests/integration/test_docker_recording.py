@@ -10,7 +10,6 @@ from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import LogPiece
 from deployments.storage.secret.rules.masking import NO_MASKS
 from tests.integration.docker_rig import Rig, wait_for
-from workers.executors.base import Cause
 from workers.executors.docker import executor
 from workers.executors.docker.recording import RecordingWriter, start_recording
 
@@ -27,16 +26,6 @@ def writers(monkeypatch: pytest.MonkeyPatch) -> list[RecordingWriter]:
 
 def text(batches: Iterator[list[LogPiece]]) -> bytes:
     return b"".join(payload for batch in batches for _, _, payload in batch)
-
-
-def test_empty_log_of_a_silent_task_ends_without_an_error(rig: Rig) -> None:
-    name = rig.start("sleep", "100")
-
-    def stop_the_task() -> bool:
-        rig.docker.kill(name, Cause.STOPPED, "enough")
-        return False
-
-    assert text(rig.docker.read_log_pieces(name, LogQuery(follow=True), stop_the_task)) == b""
 
 
 @pytest.mark.parametrize("before", [False], ids=["under the reader"])

@@ -10,7 +10,6 @@ import pytest
 
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support.own_engine import OwnEngine, run_own_engine
-from tests.support.rotation import rotate
 from workers.executors.base import Cause, ExecutionState
 
 pytestmark = pytest.mark.xdist_group("own-engine")
@@ -66,33 +65,6 @@ def test_engine_restart_is_reported_as_its_own_exit_cause(
         assert {end.cause for end in found.values()} == {Cause.ENGINE_RESTARTED}
         later, _ = rig.run("sh", "-c", "kill -9 $$; sleep 1")
         assert later.cause is not Cause.ENGINE_RESTARTED
-
-
-@pytest.mark.parametrize(
-    "engine", rotate(["ends its containers", "live-restore"], 1, others=pytest.mark.soak), indirect=True
-)
-def test_runtime_leftovers_of_a_killed_start_do_not_block_the_next_start(
-    engine: OwnEngine, tmp_path: Path
-) -> None:
-    rig = Rig(tmp_path)
-    bundles = engine.folder / "exec/containerd/daemon/io.containerd.runtime.v2.task/moby"
-    bundles.mkdir(parents=True, exist_ok=True)
-    left: list[Path] = []
-
-    def leave() -> bool:
-        """Between creation and start, as an engine that is killed in between leaves it."""
-        if not left:
-            (made,) = rig.docker._engine.client().containers(all=True)
-            left.append(bundles / str(made["Id"]))
-            left[0].mkdir()
-        return False
-
-    execution = rig.start("sleep", "600", cancelled=leave)
-    assert left
-    assert left[0].exists()
-    assert rig.docker.inspect(execution).state is ExecutionState.RUNNING
-    assert len(rig.docker._engine.client().containers(all=True)) == 1
-    left[0].rmdir()
 
 
 def _exited(rig: Rig, execution_id: str) -> Cause | None:

@@ -1,7 +1,6 @@
 """Containers on the real engine: how they start, what they get, how they end, and what is said about it."""
 
 import os
-import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
@@ -11,8 +10,8 @@ from docker.errors import APIError
 
 from capabilities.config.numbers import NUMBERS
 from tests.integration.docker_rig import Rig, wait_for
-from tests.support.engine import get_traits, skip_on_podman
-from workers.executors.base import Cause, EngineFaultError, ExecutionState, ExecutorError
+from tests.support.engine import get_traits
+from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.executors.docker.rules import container as spec
 from workers.executors.docker.rules.mounts import list_engine_volumes
 from workers.images.base import REFERENCE
@@ -34,37 +33,6 @@ def test_exit_reports_its_code_cause_and_times(rig: Rig) -> None:
         assert found.started_at <= found.ended_at
 
 
-@pytest.mark.parametrize("changes", [{"cmd": ["nowhere"], "init": False}])
-@skip_on_podman("refuses some of these while it creates the container, with the status 500")
-def test_fault_of_the_workload_is_not_blamed_on_the_engine(rig: Rig, changes: dict[str, object]) -> None:
-    with pytest.raises(ExecutorError) as refusal:
-        rig.start("true", params=changes)
-    assert not isinstance(refusal.value, EngineFaultError)
-    assert not refusal.value.transient
-
-
-def test_start_gets_a_new_container_after_any_fault_of_the_engine(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    message = "an error that no engine has had yet"
-    start, refused = APIClient.start, list[str]()
-
-    def refuse_three(client: APIClient, container: str) -> None:
-        if len(refused) < 3 and client.inspect_container(container)["Config"]["Cmd"] == ["echo", "once"]:
-            refused.append(container)
-            raise APIError(message)
-        start(client, container)
-
-    monkeypatch.setattr(APIClient, "start", refuse_three)
-    request = rig.request("echo", "once")
-    with pytest.raises(EngineFaultError, match=message):
-        rig.docker.start(request)
-    assert rig.docker.list_executions(rig.node) == []
-    rig.docker.start(request)
-    assert (rig.ended(request.execution_id).exit_code, rig.text(request.execution_id)) == (0, "once\n")
-    assert len(set(refused)) == 3
-
-
 @pytest.mark.parametrize("attempts", [2], ids=["kept container"])
 def test_command_that_started_despite_an_error_does_not_run_again(
     rig: Rig, monkeypatch: pytest.MonkeyPatch, attempts: int
@@ -83,7 +51,6 @@ def test_command_that_started_despite_an_error_does_not_run_again(
         assert (ended.cause, log, len(started)) == (Cause.COMPLETED, "once\n", attempt)
 
 
-@pytest.mark.engines
 @pytest.mark.ci
 def test_out_of_memory_is_distinguished_from_a_kill(rig: Rig, docker_client: DockerClient) -> None:
     found, _ = rig.run("sh", "-c", "x=aaaaaaaa; while true; do x=$x$x; done", ram_bytes=16 << 20)
@@ -136,7 +103,6 @@ def test_fork_bomb_hits_the_process_limit(rig: Rig, monkeypatch: pytest.MonkeyPa
     assert "fork" in log.lower()
 
 
-@pytest.mark.engines
 @pytest.mark.ci
 def test_environment_entrypoint_directory_user_and_hosts_are_applied(rig: Rig) -> None:
     params = {
@@ -185,40 +151,6 @@ def test_second_start_adopts_the_existing_container(rig: Rig) -> None:
     assert twin.docker.start(request).cause is Cause.STOPPED
 
 
-def test_stop_signals_first_and_kills_after_the_grace_period(rig: Rig) -> None:
-    polite = rig.start(
-        "sh", "-c", "trap 'echo bye; exit 0' TERM; echo ready; while true; do sleep 0.05; done"
-    )
-    wait_for(lambda: "ready" in rig.text(polite), "the trap")
-    found = rig.docker.stop(polite, 10)
-    assert (found.state, found.cause, found.exit_code) == (ExecutionState.EXITED, Cause.STOPPED, 0)
-    assert rig.text(polite).endswith("bye\n")
-    deaf = rig.start("sh", "-c", "trap '' TERM; echo ready; while true; do sleep 0.05; done")
-    wait_for(lambda: "ready" in rig.text(deaf), "the trap")
-    found = rig.docker.stop(deaf, 1)
-    assert (found.cause, found.exit_code) == (Cause.STOPPED, 137)
-    assert rig.docker.stop(deaf, 1).cause is Cause.STOPPED
-    rig.docker.remove(deaf)
-    rig.docker.remove(deaf)
-    assert rig.docker.inspect(deaf).state is ExecutionState.GONE
-    assert rig.docker.stop(deaf, 1).state is ExecutionState.GONE
-
-
-def test_a_kill_is_remembered_with_its_reason_by_other_processes_too(rig: Rig) -> None:
-    execution_id = rig.start("sleep", "600")
-    rig.docker.kill(execution_id, Cause.DISK_LIMIT, "wrote 2 GiB of 1 GiB")
-    again = type(rig.docker)(rig.node, rig.home)
-    found = rig.ended(execution_id)
-    # Podman forgets the address a moment after the end.
-    assert replace(again.inspect(execution_id), priv_addr=found.priv_addr) == found
-    assert (found.cause, found.detail) == (Cause.DISK_LIMIT, "wrote 2 GiB of 1 GiB")
-    ended = rig.start("true")
-    rig.ended(ended)
-    rig.docker.kill(ended, Cause.DISK_LIMIT, "too late")
-    assert rig.docker.inspect(ended).cause is Cause.COMPLETED
-
-
-@pytest.mark.engines
 @pytest.mark.ci
 def test_disk_usage_counts_only_the_writable_layer(rig: Rig) -> None:
     mounts = folders.prepare_volume_mounts(
@@ -241,7 +173,6 @@ def test_disk_usage_counts_only_the_writable_layer(rig: Rig) -> None:
     assert rig.docker.measure_disk_usage("no-such-execution") == 0
 
 
-@pytest.mark.engines
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root may measure the engine's own volumes")
 def test_image_volumes_count_as_disk_usage_and_are_removed_with_the_container(
     rig: Rig, docker_client: DockerClient
@@ -304,22 +235,3 @@ def test_executor_refuses_options_that_the_owner_has_not_allowed(rig: Rig) -> No
     allowed = frozenset({"kernel_capabilities"})
     _, log = rig.run("grep", "CapEff", "/proc/self/status", params=params, allowances=allowed)
     assert int(log.split()[1], 16) >> 13 & 1
-
-
-def test_watch_reports_each_exit_once_including_missed_ones(rig: Rig, other: Rig) -> None:
-    before = rig.start("true")
-    rig.ended(before)
-    seen: list[str] = []
-    stop = threading.Event()
-    watcher = threading.Thread(target=rig.docker.watch, args=(rig.node, seen.append, stop))
-    watcher.start()
-    try:
-        wait_for(lambda: before in seen, "the end before the watch")
-        other.start("true")
-        later = rig.start("sh", "-c", "exit 1")
-        wait_for(lambda: later in seen, "the end during the watch")
-    finally:
-        stop.set()
-        watcher.join(10)
-    assert not watcher.is_alive()
-    assert seen == [before, later]

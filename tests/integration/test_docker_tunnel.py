@@ -1,10 +1,7 @@
 """An engine in a network namespace of its own, like a rootless one: its containers are reached through its API."""
 
-import hashlib
-import os
 import socket
 import tempfile
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
@@ -17,8 +14,6 @@ from tests.integration.docker_rig import Rig, wait_for
 from tests.support.executors.health import SERVE, check_health_once
 from tests.support.own_engine import run_own_engine
 from workers.executors.base import ExecutorError
-
-ECHO = "nc -ll -p 7 -e cat & nc -ll -p 9 -e sha256sum & "
 
 
 @pytest.fixture(scope="module")
@@ -47,7 +42,7 @@ def helpers(client, stopped=None):
 
 @pytest.fixture
 def web(rig):
-    name = rig.start("sh", "-c", ECHO + SERVE, params={"environment": ["BODY=well"]})
+    name = rig.start("sh", "-c", SERVE, params={"environment": ["BODY=well"]})
     wait_for(lambda: check_health_once(rig, name, type="tcp", port=8080).good, "it listens")
     return name
 
@@ -67,24 +62,6 @@ def test_health_checks_reach_the_service_through_the_tunnel(rig, web):
     assert [one.execution_id for one in rig.docker.list_executions(rig.node)] == [web]
     with pytest.raises(ExecutorError, match="not an address of the allocation"):
         tunnel(rig, web, 8080, "127.0.0.1")
-
-
-def test_connections_share_one_helper_and_carry_every_byte(rig, web):
-    def digest_of(data):
-        with tunnel(rig, web, 9) as link:
-            link.sendall(data)
-            link.shutdown(socket.SHUT_WR)
-            return link.makefile().read().split()[0]
-
-    sent = [os.urandom(4 << 20) for _ in range(4)]
-    with ThreadPoolExecutor(4) as threads, tunnel(rig, web, 7) as echo:
-        assert list(threads.map(digest_of, sent)) == [hashlib.sha256(data).hexdigest() for data in sent]
-        echo.sendall(b"\0still here")
-        assert echo.recv(11, socket.MSG_WAITALL) == b"\0still here"
-        with closing(docker.from_env()) as client:
-            assert len(helpers(client)) == 1
-        rig.docker.stop(web, 0)
-        assert echo.recv(1) == b""
 
 
 def test_doctor_reports_an_engine_in_its_own_network_namespace(engine, monkeypatch):

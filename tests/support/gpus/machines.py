@@ -22,7 +22,6 @@ class Card:
     processes: tuple[Process, ...] = ()
     slices: tuple[Card, ...] = ()
     lost: bool = False
-    has_device_file: bool = True
     miscalculates: bool = False
 
 

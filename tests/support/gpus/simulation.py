@@ -1,11 +1,10 @@
-"""Writes the files of a simulated machine: the driver's libraries and state, sysfs, device files and a CDI file.
+"""Writes the files of a simulated machine: the driver's libraries and state, sysfs and device files.
 
 A site with `Simulation.environment` loads the libraries through the real pynvml. The device files are links to
 /dev/null, so containers really start, and each sees only the files of its cards.
 """
 
 import ctypes
-import json
 import os
 import shutil
 import subprocess
@@ -65,23 +64,6 @@ class Simulation:
         files = ["-f", self.root / "etc/ld.so.conf", "-C", self.root / "etc/ld.so.cache"]
         subprocess.run([program, "-X", *files], check=True, capture_output=True)
 
-    def write_cdi_file(self, file: Path) -> None:
-        def describe(name: str) -> dict[str, str]:
-            return {"path": f"/dev/{name}", "hostPath": os.devnull}
-
-        devices = [
-            {"name": make_uuid(index), "containerEdits": {"deviceNodes": [describe(f"nvidia{index}")]}}
-            for index in range(len(self.machine.cards))
-        ]
-        common = {"deviceNodes": list(map(describe, SHARED_DEVICES))}
-        specification = {
-            "cdiVersion": "0.5.0",
-            "kind": "nvidia.com/gpu",
-            "devices": devices,
-            "containerEdits": common,
-        }
-        file.write_text(json.dumps(specification))
-
     def install(self, machine: Machine) -> None:
         """Replace the whole machine."""
         self.machine = machine
@@ -115,10 +97,7 @@ class Simulation:
     def _write_card_files(self, index: int) -> None:
         information = f"GPU UUID: {make_uuid(index)}\nDevice Minor: {index}"
         self._write(f"proc/driver/nvidia/gpus/{make_address(index)}/information", information)
-        if self.machine.cards[index].has_device_file:
-            self._link(f"dev/nvidia{index}", Path(os.devnull))
-        else:
-            (self.root / f"dev/nvidia{index}").unlink(missing_ok=True)
+        self._link(f"dev/nvidia{index}", Path(os.devnull))
 
     def _write_state(self) -> None:
         machine = self.machine

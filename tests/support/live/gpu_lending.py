@@ -33,6 +33,5 @@ def compare_statements(lender, borrower):
     lines = json.loads(given)["statement"]["lines"]
     assert any(line["provider"]["seconds"] for line in lines)
     for line in lines:
-        cards = 2 if line["name"] == "pair" else 1
         assert line["provider"] == line["requestor"]
-        assert float(line["provider"]["amount"]) == cards * line["provider"]["seconds"]
+        assert float(line["provider"]["amount"]) == line["provider"]["seconds"]
