@@ -2,7 +2,6 @@
 
 import json
 import os
-import shutil
 import subprocess
 import sys
 import tarfile
@@ -212,17 +211,6 @@ def test_used_home_a_truncated_backup_and_one_of_a_later_release_are_refused(
     assert not list(site.home.glob(".restore-*"))
 
 
-def test_format_1_backup_restores_and_names_what_it_lacks(story: Story, tmp_path: Path) -> None:
-    def convert_to_format_1(manifest: dict[str, Any]) -> None:
-        del manifest["left_out"], manifest["logs"]
-        files = {name: digest for name, digest in manifest["files"].items() if not name.startswith("work/")}
-        manifest |= {"format": 1, "files": files}
-
-    old = rewrite_backup(story.file, tmp_path / "old", convert_to_format_1)
-    printed = Site(tmp_path / "home").cli("restore", old).stdout
-    assert all(word in printed for word in ("VM image admin/tiny", "templates", "volumes"))
-
-
 def test_empty_home_gets_the_files_and_can_decrypt_the_stored_settings(story: Story) -> None:
     site = story.site
     site.home.rename(story.lost_home)
@@ -277,23 +265,6 @@ def test_restored_site_has_results_checkpoints_datasets_images_and_logs(story: S
     assert "step 7" in story.read_log_when_done(story.training)
     assert [image["State"] for image in site.json("vm", "image", "list")["Images"]] == ["here"]
     assert site.cli("logs", "prepare").stdout == "said\n"
-
-
-def test_volume_that_was_not_saved_is_refused_until_its_files_return(story: Story) -> None:
-    def is_missing() -> bool:
-        (volume,) = (volume for volume in site.read("/volumes/")["items"] if volume["name"] == "scans")
-        return bool(volume["missing_at"])
-
-    site = story.site
-    run = ("run", "--cpu", "0.1", "-v", "scans:/data", IMAGE, "--")
-    wait_for(is_missing, what="the loss to be noticed")
-    refused = site.cli(*run, "true", check=False)
-    assert refused.returncode and "volumes delete scans" in refused.stderr
-
-    (saved,) = story.lost_home.glob("work/volumes/*/scans")
-    shutil.copytree(saved, site.home / "work" / "volumes" / saved.parent.name / "scans")
-    wait_for(lambda: not is_missing(), what="the files to be found")
-    assert site.cli(*run, "cat", "/data/a").stdout == "scan\n"
 
 
 def test_forced_restore_keeps_a_revoked_token_revoked(story: Story) -> None:

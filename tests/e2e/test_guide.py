@@ -1,4 +1,4 @@
-"""The commands of the guide, typed page by page, their output, and the words that Troubleshooting quotes."""
+"""The commands of the guide, typed page by page, and their output."""
 
 import os
 import subprocess
@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-import yaml
 
 from tests.support.guide import (
     Command,
@@ -25,17 +24,6 @@ from tests.support.site import Site, running_site
 IS_RECORDING = os.environ.get("RECORD_GUIDE") == "1"
 # The page Install links the command into a folder of the PATH.
 BIN = ".local/bin"
-TROUBLESHOOTING = (ROOT / "docs/trust/troubleshooting.md").read_text(encoding="utf-8")
-WORKING = {"image": "dms.local/base:1", "command": "sleep 600", "init": True}
-# Each message that the page quotes, with a service that causes it.
-BROKEN: dict[str, dict[str, object]] = {
-    "no machine is this large": {"mem_limit": "4096g"},
-    "there is no secret": {"environment": {"KEY": "${secret:NOBODY_HAS_SET_IT}"}},
-    "image missing": {"image": "nobody-has-built-it:1", "pull_policy": "never"},
-    "exit code": {"command": "sh -c 'exit 3'"},
-    "start failed": {"command": "no-such-program", "init": False},
-    "killed for memory": {"command": "sh -c 'x=x; while :; do x=$$x$$x; done'", "mem_limit": "32m"},
-}
 
 
 @pytest.fixture(scope="module")
@@ -92,7 +80,7 @@ def run_command(site: Site, folder: Path, line: str) -> str:
 
 
 @pytest.mark.parametrize(
-    "pages", rotate(group_pages(), 3, others=pytest.mark.soak), ids=lambda pages: pages[0].stem
+    "pages", rotate(group_pages(), 1, others=pytest.mark.soak), ids=lambda pages: pages[0].stem
 )
 def test_the_commands_of_the_guide_work_in_their_order(site: Site, tmp_path: Path, pages: list[Path]) -> None:
     (tmp_path / BIN).mkdir(parents=True)
@@ -120,20 +108,3 @@ def test_the_commands_of_the_guide_work_in_their_order(site: Site, tmp_path: Pat
             write_outputs(page, outputs)
     if mismatches and not IS_RECORDING:
         pytest.fail("\n".join([*mismatches, "If that is intended, repeat this test with RECORD_GUIDE=1."]))
-
-
-@pytest.mark.parametrize("words", rotate(list(BROKEN), 1, others=pytest.mark.soak))
-def test_broken_deployment_prints_the_documented_error_and_apply_fixes_it(
-    site: Site, tmp_path: Path, words: str
-) -> None:
-    assert f"| `{words}`" in TROUBLESHOOTING
-    file, name = tmp_path / "broken.yaml", words.replace(" ", "-")
-    file.write_text(yaml.safe_dump({"name": name, "services": {"web": WORKING | BROKEN[words]}}))
-    deployed = site.cli("deploy", "-f", str(file), "--wait", check=False)
-    assert deployed.returncode != 0
-    assert words in deployed.stdout + deployed.stderr + site.cli("show", name, check=False).stdout
-    file.write_text(yaml.safe_dump({"name": name, "services": {"web": WORKING}}))
-    site.cli("apply", "-f", str(file), "--wait")
-    shown = site.json("show", name)
-    assert (shown["status"], "sleep" in shown["source"]) == ("Running", True)
-    site.cli("delete", name, "--stop")

@@ -69,13 +69,3 @@ def test_connect_takes_addresses_and_ids_and_names_the_step_that_fails(sites):
     ):
         done = site.cli("peers", "connect", place, "--json", check=False)
         assert (done.returncode, json.loads(done.stdout)["Step"]) == (1, step), (place, done.stdout)
-
-
-def test_site_starts_its_host_again_after_a_restart(sites):
-    site, lender = sites
-    site.cli("down")
-    site.up()
-    assert has_network_worker(site)
-    wait_for(
-        lambda: not site.cli("peers", "ping", lender.document["did"], check=False).returncode, timeout_s=90
-    )

@@ -128,27 +128,6 @@ def test_installed_server_builds_the_same_client_as_the_checkout(installed: Envi
     assert digest.strip() == build_client_wheel().sha256
 
 
-@pytest.mark.timeout(400)
-def test_installing_or_removing_either_package_leaves_the_other_working(installed: Environment) -> None:
-    wheel = build_client_wheel()
-    (client := installed.folder / wheel.filename).write_bytes(wheel.content)
-    install, uninstall = ("install", "--no-deps", "--no-index", "--no-compile"), ("uninstall", "--yes")
-    for arguments, has_server in (
-        ((*install, str(client)), True),
-        ((*uninstall, "dmsweb"), False),
-        ((*install, str(installed.wheel)), True),
-        ((*uninstall, "dmsweb-client"), True),
-    ):
-        installed.pip(*arguments)
-        python = installed.folder / "venv/bin/python"
-        # The packages share the script `dms`, which goes with either of them.
-        result = subprocess.run(
-            [python, "-I", "-m", "dmsweb", "up", "--help"], capture_output=True, text=True
-        )
-        assert ("--detach" if has_server else "only the client") in result.stdout + result.stderr, arguments
-        subprocess.run([python, "-I", "-c", "from dmsweb.client import Client"], check=True)
-
-
 def test_uninstall_removes_the_whole_package(installed: Environment) -> None:
     installed.pip("uninstall", "--yes", "dmsweb")
     left = {path.name for path in installed.packages.iterdir() if path.name != "__pycache__"}

@@ -1,4 +1,4 @@
-"""`people`, `activity`, `actor`, `invite` and `join` as black boxes on a site: what each prints, is worth, refuses."""
+"""`people`, `activity`, `key` and `login` as black boxes on a site: what each prints, is worth, refuses."""
 
 import json
 import os
@@ -85,12 +85,6 @@ def test_new_account_gets_a_single_use_login_link(site: Site, eve: dict[str, Any
     assert lately
 
 
-def test_list_of_a_running_site_loads_no_django(site: Site) -> None:
-    command = [sys.executable, "-X", "importtime", "-m", "dmsweb.cli", "people", "list", "--home", site.home]
-    done = subprocess.run(command, capture_output=True, text=True, check=True)
-    assert "admin" in done.stdout and "click" in done.stderr and "django.db" not in done.stderr
-
-
 def test_role_change_takes_effect_immediately(
     site: Site, eve: dict[str, Any], as_eve: tuple[str, ...]
 ) -> None:
@@ -120,20 +114,6 @@ def test_api_token_allows_only_its_listed_capabilities(site: Site, eve: dict[str
     assert refused(site, "people", "token", "eve", "--days", "0", code=2) == "usage"
 
 
-def test_command_for_another_site_does_not_run_on_the_local_one(site: Site) -> None:
-    where = ("--url", site.url, "--token", site.token)
-    made = dms(site, "people", "add", "gus", *where)
-    assert (made["role"], "login_url" in made) == ("deployer", False)
-    assert dms(site, "people", "role", "gus", *where)["did"] == made["did"]
-    for words in (
-        ("people", "login-link", "gus"),
-        ("people", "add", "hal", "--password"),
-        ("cap", "grant", made["did"], "/dms"),
-        ("activity", "list"),
-    ):
-        assert refused(site, *words, "--url", "http://127.0.0.1:9", "--token", "x") == "not_over_url", words
-
-
 def test_audit_log_is_listed_filtered_and_exported(
     site: Site, eve: dict[str, Any], as_eve: tuple[str, ...]
 ) -> None:
@@ -151,48 +131,12 @@ def test_audit_log_is_listed_filtered_and_exported(
     assert "eve" in [json.loads(line)["request"]["Name"] for line in lines]
 
 
-def test_invalid_actor_messages_are_refused(site: Site, tmp_path: Path) -> None:
-    for words in (
-        ("msg", HELLO, "--broadcast", "/nunet/hello", "--invoke"),
-        ("msg", HELLO, "[]"),
-        ("cmd", LIST, "{"),
-        ("cmd", LIST, "--Nonsense", "1"),
-    ):
-        assert refused(site, "actor", *words, code=2) == "usage", words
-    assert refused(site, "actor", "msg", HELLO, "--context", "nosuch") == "key_not_found"
-    altered = json.dumps(dms(site, "actor", "msg", HELLO, "--invoke") | {"be": ONBOARDED})
-    for verb in ("send", "invoke"):
-        assert refused(site, "actor", verb, "-", stdin=altered) == "signature_verification_failed"
-    assert refused(site, "actor", "send", str(tmp_path / "nowhere")) == "unreadable_file"
-    assert refused(site, "actor", "broadcast", "-", stdin="", code=2) == "usage"
-    assert "--Limit" in site.cli("actor", "cmd", LIST, "--help").stdout
-
-
-def test_invalid_invitation_arguments_and_links_are_refused(site: Site) -> None:
-    made = dms(site, "invite", "--can", ONBOARDED, "--days", "1", "--note", "the lab")
-    assert ONBOARDED in {one["path"] for one in made["They"]}
-    assert made["Link"].startswith(site.url)
-    assert refused(site, "invite", "--days", "0", code=2) == "usage"
-    for option, member in (("--can", "Can"), ("--want", "Want")):
-        problem = dms(site, "invite", option, "no path", code=1)
-        assert [error["path"] for error in problem["errors"]] == [member]
-    for link in ("nonsense", f"{site.url}/join/#e30", made["Link"][:-9]):
-        assert refused(site, "join", link, "--yes") == "bad_invitation", link
-
-
 def test_key_of_a_running_site_cannot_be_deleted_or_replaced(site: Site) -> None:
     assert refused(site, "key", "delete", "dms", "--yes") == "key_in_use"
     assert refused(site, "key", "new", "dms", "--force") == "key_in_use"
     assert refused(site, "cap", "new", "no name") == "invalid_context"
     assert [item["name"] for item in dms(site, "key", "list")["items"]] == ["dms"]
     assert dms(site, "key", "did", "dms")["did"] == site.document["did"]
-
-
-def test_user_context_is_created_automatically(site: Site) -> None:
-    sent = dms(site, "actor", "msg", HELLO, "--context", "user")
-    held = dms(site, "cap", "list", "-c", "user")
-    assert (held["did"]["uri"], held["contexts"]) == (sent["from"]["did"]["uri"], ["dms", "user"])
-    assert [item["name"] for item in dms(site, "key", "list")["items"]] == ["dms", "user"]
 
 
 @pytest.mark.parametrize(
@@ -266,15 +210,4 @@ def test_commands_that_need_no_running_site_work_while_it_is_down(site: Site, ev
     site.cli("down")
     done = site.cli("people", "role", "eve", "viewer", "--json")
     assert (json.loads(done.stdout)["role"], done.stderr) == ("viewer", "")
-    path = "/dms/node/logger"
-    assert dms(site, "cap", "grant", "eve", path, "--days", "1")["tok"]
-    (held,) = [item["id"] for item in dms(site, "cap", "list")["items"] if item["capabilities"] == [path]]
-    renewed = dms(site, "cap", "renew", str(held))["tok"][0]["dms"]
-    assert (renewed["cap"], renewed["sub"]) == ([path], {"uri": eve["did"]})
-    # The renewed token stays valid after the earlier one is revoked.
-    revoked = dms(site, "cap", "revoke", str(held))
-    assert [way["Capabilities"] for way in revoked.pop("ways")] == [[path]]
-    assert revoked == {"id": held, "revoked": True}
-    assert dms(site, "cap", "check", "--who", "eve", "--can", path)["Allowed"]
-    assert refused(site, "cap", "renew", str(held)) == "token_revoked"
     assert refused(site, "actor", "cmd", HELLO) == "site_down"

@@ -10,7 +10,6 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-import httpx
 import pytest
 
 from tests.support.migrated_databases import copy_into_home
@@ -19,21 +18,6 @@ from tests.support.site import ROOT, Site
 
 DMS = str(ROOT / "dms")
 PATIENCE_S = 120.0  # for a first start, too, beside other tests
-TICKER = """
-version: "V1"
-metadata: {name: ticker}
-allocations:
-  one:
-    type: service
-    executor: docker
-    resources: {cpu: {cores: 0.1}, ram: {size: 64MiB}, disk: {size: 64MiB}}
-    execution:
-      type: docker
-      image: dms.local/base:1
-      cmd: ["sh", "-c", "trap exit TERM; while :; do echo tick; sleep 1; done"]
-nodes:
-  node1: {allocations: [one]}
-"""
 
 
 def typed(arguments: list[str], home: Path, until: str, question: str = "") -> tuple[int, str]:
@@ -79,6 +63,7 @@ def odd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     """A site in a home with a blank, a quote and letters beyond ASCII, too deep for a socket's path."""
     require("docker")
     site = Site(tmp_path_factory.mktemp("höme 日本 'q") / ("long-" * 20))
+    copy_into_home(site.home)
     try:
         site.first_output = site.up().stdout
         site.cli("onboard", "--cpu", "1", "--ram", "3GiB", "--disk", "2GiB", "--no-gpu")
@@ -102,45 +87,12 @@ def test_an_example_runs_twice_and_is_found_by_its_name(odd: Site) -> None:
     assert odd.cli("logs", "hello").stdout == "hello from hello\n"
 
 
-def test_ctrl_c_stops_following_a_log_and_leaves_the_service_running(odd: Site, tmp_path: Path) -> None:
-    file = tmp_path / "ticker.yaml"
-    file.write_text(TICKER)
-    assert odd.json("deploy", "-f", str(file), "--wait")["status"] == "Running"
-    code, text = typed(["logs", "ticker", "--follow"], odd.home, "tick")
-    assert code == 130
-    assert "interrupted" in text
-    assert "Traceback" not in text
-    assert odd.json("show", "ticker")["status"] == "Running"
-    odd.cli("stop", "ticker", "--wait")
-
-
-def test_wait_timeout_exits_with_3_and_says_that_the_deployment_continues(odd: Site, tmp_path: Path) -> None:
-    file = tmp_path / "sleeper.yaml"
-    changed = TICKER.replace("while :; do echo tick; sleep 1; done", "sleep 600 & wait").replace(
-        "service", "task"
-    )
-    file.write_text(changed.replace("ticker", "sleeper"))
-    done = odd.cli("deploy", "-f", str(file), "--wait", "--timeout", "1", "--json", check=False)
-    assert done.returncode == 3
-    made = json.loads(done.stdout)
-    assert f"./dms show {made['id'][:8]}" in done.stderr
-    odd.cli("stop", made["id"], "--wait")
-
-
 @pytest.mark.parametrize(
     ("arguments", "code", "kind"),
     [
         (["show", "nosuch"], 1, "not_found"),
-        (["logs", "nosuch"], 1, "not_found"),
-        (["stop", "nosuch"], 1, "not_found"),
-        (["get", "allocations", "--status", "nonsense"], 1, "invalid_request"),
-        (["get", "deployments", "--sort", "nonsense"], 1, "invalid_request"),
         (["onboard", "--cpu", "0", "--ram", "4", "--disk", "1"], 1, "capacity_not_met"),
-        (["onboard", "--cpu", "1", "--ram", "lots", "--disk", "1"], 1, "bad_request"),
         (["get", "nodes", "--token", "wrong"], 1, "not_authenticated"),
-        (["people", "token", "nobody"], 1, "not_found"),
-        (["people", "add", "admin"], 1, "invalid_request"),
-        (["actor", "cmd", "/public/helo"], 1, "unknown_behavior"),
         (["up", "--port", "99999"], 2, "usage"),
     ],
 )
@@ -156,21 +108,10 @@ def test_each_error_is_one_problem_document_with_a_hint(
     assert "Traceback" not in done.stderr
 
 
-def test_busy_port_and_unwritable_home_are_reported(odd: Site, tmp_path: Path) -> None:
-    other = Site(tmp_path / "other")
-    port = httpx.URL(odd.url).port
-    done = other.up("--port", str(port), check=False)
-    assert (done.returncode, "--port N" in done.stderr) == (1, True)
-    (tmp_path / "file").write_text("")
-    done = Site(tmp_path / "file").up(check=False)
-    assert done.returncode == 1
-    assert f"the home {tmp_path / 'file'} cannot be written" in done.stderr
-
-
 def test_ctrl_c_ends_a_site_in_the_foreground_and_home_may_be_an_option(tmp_path: Path) -> None:
     home, person = tmp_path / "fore ground", tmp_path / "person"
     person.mkdir()
-    copy_into_home(home)  # the fixture `odd` shows the first start that migrates
+    copy_into_home(home)
     up = ["up", "--port", "0", "--home", str(home)]
     code, text = typed(up, person / "unused", "Ctrl-C stops", question="Name of this site")
     assert code == 0

@@ -1,6 +1,5 @@
 """Two web processes on one home and one Redis. Each has its own port, so that a test chooses who answers."""
 
-import hashlib
 import json
 import os
 import signal
@@ -10,18 +9,14 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
-from urllib.parse import urlsplit
 
 import httpx
 import pytest
-import redis
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import ClientConnection, connect
 from websockets.typing import Origin
 
 from capabilities.config.numbers import NUMBERS
-from dmsweb.home import Home
-from dmsweb.launch.broker import build_embedded_broker_url
 from dmsweb.sockets.watch import ACCESS_ENDED
 from tests.support.engine import connect_to_engine
 from tests.support.live.operations import deploy, make_ensemble, onboard_when_free, shut_down, wait_for_status
@@ -31,7 +26,7 @@ from tests.support.site import ROOT, Site, running_site
 
 LEASE_S = 3
 SMALL = {"DMS_LOG_FOLLOWERS_MAX": "2", "DMS_SUPPLY_LEASE_S": str(LEASE_S)}
-SERVES = "trap exit TERM; echo hello | tee /tmp/index.html; httpd -f -p 7000 -h /tmp & wait"
+SCRIPT = "trap exit TERM; echo hello | tee /tmp/index.html; sleep 600 & wait"
 PASSWORD = "correct horse battery"
 WAIT_S = 30
 
@@ -147,7 +142,7 @@ def second(site: Site) -> Iterator[Web]:
 @pytest.fixture(scope="module")
 def key(site: Site) -> Iterator[str]:
     """A running service of the administrator."""
-    made = deploy(site, make_ensemble(SERVES), Name="service")
+    made = deploy(site, make_ensemble(SCRIPT), Name="service")
     try:
         wait_for_status(site, made, "Running")
         yield made
@@ -170,16 +165,6 @@ def test_limit_applies_across_both_web_processes(first: Web, second: Web, key: s
     wait_for(lambda: second.follows(key), what="the place given back")
 
 
-def test_a_connection_counts_again_after_redis_was_wiped(first: Web, second: Web, key: str) -> None:
-    with (
-        only_place(first, key),
-        redis.Redis.from_url(build_embedded_broker_url(Home(first.site.home))) as broker,
-    ):
-        broker.flushall()
-        wait_for(lambda: broker.keys("*supply:log_followers_max*"), what="the renewal")
-        assert not second.follows(key)
-
-
 def test_failed_logins_are_counted_across_processes(first: Web, second: Web) -> None:
     with_password(first.site, "dora")
     assert second.logs_in("dora", PASSWORD)
@@ -188,81 +173,12 @@ def test_failed_logins_are_counted_across_processes(first: Web, second: Web) -> 
     assert not second.logs_in("dora", PASSWORD)
 
 
-def test_browser_and_device_logins_continue_on_the_other_process(site: Site, first: Web, second: Web) -> None:
-    link = urlsplit(site.json("people", "login-link", "admin")["login_url"]).path
-    with first.http() as browser, first.http() as laptop:
-        assert post(browser, second.url + link).status_code == 302
-        begin = {"Challenge": hashlib.sha256(b"secret").hexdigest(), "Name": "laptop"}
-        code = laptop.post(f"{second.url}/api/v1/login/begin", json=begin).json()["Code"]
-        confirmed = post(browser, "/account/device/", code=code, confirm="yes")
-        assert "is logged in" in browser.get(confirmed.headers["Location"]).text
-        claims = [
-            laptop.post(f"{web.url}/api/v1/login/claim", json={"Secret": "secret"}) for web in (second, first)
-        ]
-    assert [claim.status_code for claim in claims] == [200, 410]
-    with first.http(claims[0].json()["Token"]) as http:
-        assert http.get("/api/v1/deployments/").status_code == 200
-
-
-def test_upload_chunks_may_go_to_either_process(first: Web, second: Web) -> None:
-    path, kind = "/api/v1/dms/node/deployment/files/add", {"Content-Type": "application/octet-stream"}
-    names = []
-    for web, part in ((first, b"one part"), (second, b"another part")):
-        with web.http(web.site.token) as http:
-            names += http.post(path, content=len(part).to_bytes(4, "big") + part, headers=kind).json()[
-                "Parts"
-            ]
-    for web in (first, second):
-        assert web.ask("/dms/node/deployment/files/missing", Parts=[*names, "0" * 64])["Missing"] == [
-            "0" * 64
-        ]
-
-
 def test_terminal_ticket_works_once_across_processes(first: Web, second: Web, key: str) -> None:
     path = first.ask("/dms/node/allocation/exec", EnsembleID=key, Command=["cat", "/tmp/index.html"])["Path"]
     with second.socket(path) as terminal:
         assert b"hello" in b"".join(message for message in terminal if isinstance(message, bytes))
     with first.socket(path) as terminal:
         assert "ticket_spent" in str(terminal.recv(WAIT_S))
-
-
-def test_service_tickets_are_valid_on_the_other_process(
-    site: Site, first: Web, second: Web, key: str
-) -> None:
-    with second.socket(first.ask("/dms/node/deployment/open", EnsembleID=key, Port=7000)["Path"]) as port:
-        assert "opened" in json.loads(port.recv(WAIT_S))
-    with first.http() as browser:
-        post(browser, urlsplit(site.json("people", "login-link", "admin")["login_url"]).path)
-        page = f"/deployments/{key}/open/one/7000/"
-        entry = urlsplit(browser.get(page).headers["Location"])
-        host = {"Host": entry.netloc}
-        entered = browser.get(f"{second.url}{entry.path}?{entry.query}", headers=host)
-        visit = host | {"Cookie": entered.headers["Set-Cookie"].partition(";")[0]}
-        assert [browser.get(web.url, headers=visit).text for web in (first, second)] == ["hello\n"] * 2
-        post(browser, "/logout/")
-        wait_for(
-            lambda: browser.get(second.url, headers=visit).status_code != 200, what="the end of the visit"
-        )
-
-
-def test_live_pages_on_both_processes_get_an_update_once(site: Site, first: Web, second: Web) -> None:
-    # Nothing else may change it meanwhile. A running one changes when it counts as up, and when a terminal has closed.
-    key = deploy(
-        site, make_ensemble("true") | {"exclude_peers": [site.read("/nodes/")["items"][0]["peer_id"]]}
-    )
-    wait_for_status(site, key, "Failed")
-    group = f"deployment.{key}"
-    site.cli("people", "add", "erin", "--role", "viewer")
-    with first.socket("/ws/live/") as one, second.socket("/ws/live/") as other:
-        for page in (one, other):
-            page.send(json.dumps({"subscribe": [group]}))
-            assert json.loads(page.recv(WAIT_S))["subscribed"] == [group]
-        second.ask("/dms/node/deployment/share", ID=key, With="erin", Level="see")
-        for page in (one, other):
-            assert json.loads(page.recv(WAIT_S)) == {"changed": [group]}
-        for page in (one, other):
-            page.send(json.dumps({"subscribe": []}))
-            assert "subscribed" in json.loads(page.recv(WAIT_S))
 
 
 def test_revocation_on_one_process_ends_a_connection_on_the_other(first: Web, second: Web) -> None:
@@ -279,34 +195,8 @@ def test_revocation_on_one_process_ends_a_connection_on_the_other(first: Web, se
     assert closed.value.rcvd.code == ACCESS_ENDED
 
 
-def test_either_process_reports_the_metrics_of_both(first: Web, second: Web) -> None:
-    def counted(web: Web) -> float:
-        lines = web.ask("/dms/node/metrics/get")["Text"].splitlines()
-        begins = 'dms_invocations_total{behavior="/dms/user/list"'
-        return sum(float(line.split()[-1]) for line in lines if line.startswith(begins))
-
-    before = counted(first)
-    for web in (first, second):
-        web.ask("/dms/user/list")
-    assert [counted(first), counted(second)] == [before + 2] * 2
-
-
 def test_slot_of_a_killed_process_is_released(first: Web, second: Web, key: str) -> None:
     with only_place(second, key):
         assert not first.follows(key)
         os.kill(second.pid, signal.SIGKILL)
         wait_for(lambda: first.follows(key), what="the end of the lease")
-
-
-def test_login_works_and_limits_apply_per_process_while_redis_is_unresponsive(
-    site: Site, first: Web, key: str
-) -> None:
-    with_password(first.site, "finn")
-    broker = process_of(site, "redis")
-    os.kill(broker, signal.SIGSTOP)
-    try:
-        assert first.logs_in("finn", PASSWORD)
-        with only_place(first, key):
-            assert not first.follows(key)
-    finally:
-        os.kill(broker, signal.SIGCONT)

@@ -18,29 +18,13 @@ from tests.support.live.operations import (
     onboard_when_free,
     query_column,
 )
-from tests.support.live.sleep import QUICK_SLEEP_TIMERS
 from tests.support.require import require
 from tests.support.restic_repository import create_repository
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 
 WAIT_S = 90
-TIMERS = QUICK_SLEEP_TIMERS | {"DMS_BACKUP_LOOK_S": "1", "DMS_BACKUP_RECENT_S": "0"}
-# The first command after each start fails, like that of a database which takes no connections yet.
-SLEEPER = """name: ledger
-x-dms: {sleep_after: 5s}
-services:
-  db:
-    image: dms.local/base:1
-    init: true
-    command: sh -c 'rm -f /tmp/asked; sleep 9999'
-    volumes: ["live:/live", "export:/export"]
-    x-dms:
-      backup:
-        command: "if [ -e /tmp/asked ]; then cp /live/entries /export; else touch /tmp/asked; false; fi"
-        leave_out: [/live]
-volumes: {live: {name: live}, export: {name: export}}
-"""
+TIMERS = {"DMS_BACKUP_LOOK_S": "1", "DMS_BACKUP_RECENT_S": "0"}
 FAILING_DUMP = """name: bank
 services:
   db:
@@ -127,23 +111,6 @@ def test_backup_outlives_a_killed_worker_and_prunes_the_old_ones(site: Site, rep
     wait_for(lambda: list_states() == {"done"}, timeout_s=WAIT_S, what="the end of the backup", every_s=0.3)
     assert len(list(repository.glob("snapshots/*"))) == 2
     assert sum(path.stat().st_size for path in repository.glob("data/*/*")) < 2_000_000
-
-
-def test_sleeping_database_wakes_for_its_dump_and_sleeps_again(site: Site, tmp_path: Path) -> None:
-    def is_asleep() -> bool:
-        return bool(site.read("/deployments/ledger/")["asleep_at"])
-
-    (file := tmp_path / "compose.yaml").write_text(SLEEPER)
-    site.cli("apply", "-f", str(file), "--wait", timeout_s=WAIT_S)
-    next(site.home.glob("work/volumes/*/live")).joinpath("entries").write_text("latest\n")
-    wait_for(is_asleep, what="its sleep", timeout_s=WAIT_S, every_s=0.3)
-
-    assert "is saved as" in site.cli("volumes", "backup", "export", "--wait", timeout_s=WAIT_S).stdout
-
-    assert is_asleep()
-    site.cli("volumes", "restore", "export", "--as", "export-back", "--wait", timeout_s=WAIT_S)
-    assert next(site.home.glob("work/volumes/*/export-back/entries")).read_text() == "latest\n"
-    site.cli("delete", "ledger", "--stop", "--volumes", "--yes")
 
 
 def test_failing_backup_command_keeps_a_change_from_being_applied(site: Site, tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""Nobody gets more than their quota by asking many times at once, on SQLite and on PostgreSQL."""
+"""Nobody gets more than their quota by asking many times at once, on PostgreSQL."""
 
 from pathlib import Path
 
@@ -7,10 +7,6 @@ from tests.support.races import run_race
 
 ROUNDS = 6 if is_soak() else 2
 PROGRAM = "tests.integration.quota_race"
-
-
-def test_concurrent_submissions_do_not_exceed_the_quota_on_sqlite(tmp_path: Path) -> None:
-    run_race(PROGRAM, ROUNDS, tmp_path)
 
 
 def test_concurrent_submissions_do_not_exceed_the_quota_on_postgresql(

@@ -17,6 +17,7 @@ from dmsweb.launch.processes import recipes
 from dmsweb.setup.service_certificates import derive_broker_certificate
 from node.broker_pinning import build_pin_options
 from tests.support.require import require
+from tests.support.rotation import rotate
 from tests.support.services import find_free_port, wait_for
 from tests.support.tls_proxy import TlsProxy
 
@@ -109,10 +110,9 @@ def _asked(url: str, home: Path, **variables: str) -> dict[str, str]:
 
 @pytest.mark.parametrize(
     ("asked", "answer"),
-    [
-        ("", "unknown certificate"),
-        ("?ssl_ca_certs={certificate}", "answered"),
-    ],
+    rotate(
+        [("", "unknown certificate"), ("?ssl_ca_certs={certificate}", "answered")], 1, others=pytest.mark.soak
+    ),
 )
 def test_redis_certificate_must_be_trusted(
     asked: str, answer: str, guarded: tuple[str, Path], tmp_path: Path

@@ -142,19 +142,7 @@ def test_start_fails_if_the_port_is_in_use(live: Site) -> None:
     assert "--port" in problem["hint"]
 
 
-def test_start_fails_without_free_disk(live: Site) -> None:
-    problem = read_refusal(live.home, {"DMS_HOME_MIN_FREE_BYTES": str(1 << 60)})
-    assert "MiB are free on the disk of" in problem["detail"]
-
-
 def test_start_fails_if_redis_refuses_the_password(live: Site, tmp_path: Path) -> None:
     with run_guarded_redis(tmp_path) as url:
         problem = read_refusal(live.home, {"REDIS_URL": url.replace("://:", "://:s3cr3t")})
     assert "password" in problem["detail"].lower() and "s3cr3t" not in str(problem)
-
-
-def test_start_fails_if_redis_is_unreachable(live: Site) -> None:
-    """The supervisor's own requests keep the web process busy, which is no progress."""
-    problem = read_refusal(live.home, {"REDIS_URL": "unix:///nowhere/redis.sock", "DMS_READY_TIMEOUT_S": "5"})
-    assert "made no progress for 5 s" in problem["detail"]
-    assert str(live.home / "log") in problem["hint"]

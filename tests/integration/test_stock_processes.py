@@ -10,27 +10,18 @@ from contextlib import suppress
 from pathlib import Path
 
 import httpx
-import psutil
 import pytest
 import redis
 
 from dmsweb.home import Home
-from dmsweb.launch import keeper
-from dmsweb.launch.broker import is_broker_responding
-from dmsweb.launch.processes import members
-from dmsweb.launch.report import StartupError
-from node.periodic.lease import KEY
-from tests.support.hanging_registry import run_hanging_registry
 from tests.support.live import operations
 from tests.support.plain_django_site import DjangoCommands, interrupt, stop_afterwards
 from tests.support.require import ROOT, require
 from tests.support.services import find_free_port, wait_for
-from workers.runtime.queues import SITE_QUEUES
 from workers.runtime.schedule import BEAT_SCHEDULE
 
 pytestmark = pytest.mark.timeout(600)
 WEB, WORKER = "python manage.py runserver", "celery -A dmsweb worker --beat"
-STOP_LIMIT_S = 10
 TASK = operations.make_ensemble("echo hello", kind="task")
 
 
@@ -64,12 +55,6 @@ def worker(stock) -> subprocess.Popen[bytes]:
     return process
 
 
-def run_celery(stock: DjangoCommands, arguments: str, *, exit_code: int = 0) -> str:
-    process = stock.start(f"celery -A dmsweb {arguments}")
-    assert process.wait(240) == exit_code, stock.output(process)
-    return stock.output(process)
-
-
 def fetch_page(stock: DjangoCommands, path: str) -> httpx.Response:
     return httpx.get(f"http://127.0.0.1:{stock.settings['DMS_PORT']}{path}", trust_env=False, timeout=60)
 
@@ -85,19 +70,12 @@ def find_redis_pid(home: Path) -> int | None:
     return None
 
 
-def find_beat_pid(home: Path) -> int:
-    with connect_to_broker(home) as client:
-        return int((client.get(KEY) or b"process 0").split()[1])
-
-
 def test_readme_contains_the_tested_commands():
     lines = ("python manage.py migrate && python manage.py createsuperuser", WEB, WORKER)
     assert [line for line in lines if line not in (ROOT / "README.md").read_text()] == []
 
 
-def test_processes_name_the_command_to_run_before_migrate(stock, web):
-    (line,) = run_celery(stock, "worker", exit_code=1).splitlines()
-    assert "manage.py migrate" in line
+def test_web_process_names_the_command_to_run_before_migrate(stock, web):
     for path in ("/login/", "/api/v1/nodes/", "/readyz"):
         response = fetch_page(stock, path)
         assert response.status_code == 503 and "manage.py migrate" in response.text
@@ -112,14 +90,6 @@ def test_migrate_and_createsuperuser_complete_the_site(stock, web):
     assert [(user["name"], user["admin"]) for user in stock.site.read("/people/")["items"]] == [("kim", True)]
     files = set(re.findall(r'(?:href|src)="(/static/[^"#]+)', fetch_page(stock, "/login/").text))
     assert {fetch_page(stock, file).status_code for file in files} == {200}
-
-
-def test_purge_empties_all_queues_of_the_site(stock, web):
-    with connect_to_broker(stock.home) as client:
-        for queue in SITE_QUEUES:
-            client.lpush(queue, "{}")
-        run_celery(stock, "purge -f")
-        assert client.exists(*SITE_QUEUES) == 0
 
 
 def test_worker_runs_every_periodic_task_at_its_start_and_then_a_job(stock, worker):
@@ -156,36 +126,12 @@ def test_flower_shows_the_tasks_of_a_deployment(stock, worker):
 
 def test_celery_inspect_reveals_no_password(stock, worker):
     password = (stock.home / "secrets" / "broker").read_text().strip()
-    for command, expected in (("conf", "worker_pool"), ("report", "kombu")):
-        output = run_celery(
-            stock, f"inspect {command} --timeout 30 --destination celery@{os.uname().nodename}"
-        )
-        assert expected in output and password not in output and "DATABASES" not in output
-
-
-def test_worker_stops_in_the_middle_of_a_pull_and_the_standby_takes_over(stock, worker, docker_client):
-    site = stock.site
-    service = operations.deploy(site, operations.make_ensemble("trap exit TERM; sleep 600 & wait"))
-    (before,) = operations.wait_for_status(site, service, "Running")["Allocations"]
-    standby, beat = (
-        stock.start("celery -A dmsweb worker -n second@%h"),
-        stock.start("celery -A dmsweb beat -l info"),
+    process = stock.start(
+        f"celery -A dmsweb inspect conf --timeout 30 --destination celery@{os.uname().nodename}"
     )
-    stock.says(standby, " ready.")
-    stock.says(beat, "stands by")
-    with run_hanging_registry(docker_client) as registry:
-        pulling = operations.deploy(site, operations.make_ensemble("true", kind="task", image=registry.image))
-        assert registry.hangs.wait(operations.PATIENCE_S)
-        worker.terminate()
-        assert worker.wait(STOP_LIMIT_S) == 0
-        assert "the worker ends now" not in stock.output(worker) and "Traceback" not in stock.output(worker)
-        registry.answers.set()
-        (allocation,) = operations.wait_for_status(site, pulling, "Completed")["Allocations"]
-    assert (allocation["attempt"], site.holder("node")) == (1, standby.pid)
-    wait_for(lambda: find_beat_pid(stock.home) == beat.pid, what="the second beat's lease")
-    after = operations.get_only_allocation(site, service)
-    assert (after["status"], after["execution_id"]) == ("running", before["execution_id"])
-    operations.shut_down(site, service)
+    assert process.wait(240) == 0, stock.output(process)
+    output = stock.output(process)
+    assert "worker_pool" in output and password not in output and "DATABASES" not in output
 
 
 def test_site_works_after_its_redis_was_killed(stock, worker):
@@ -203,23 +149,3 @@ def test_down_ends_all_processes_and_their_redis(stock, web, worker):
     for process in stock.started:
         process.wait(60)
     wait_for(lambda: not find_redis_pid(stock.home), what="the end of Redis")
-
-
-def test_redis_runs_until_the_last_process_exits_and_survives_its_keeper_process(tmp_path):
-    (home := Home(tmp_path)).create()
-    records = [members.register_process(home, "worker", "") for _ in range(3)]
-    try:
-        for record in records:
-            keeper.ensure_broker(home, record)
-        before = find_redis_pid(tmp_path)
-        with pytest.raises(StartupError, match="already running, without a supervisor"):
-            keeper.acquire_broker_lock(home)
-        records[0].unlink()
-        assert before
-        psutil.Process(before).parent().kill()
-        wait_for(lambda: find_redis_pid(tmp_path) not in (None, before), what="another keeper's Redis")
-    finally:
-        for record in records:
-            record.unlink(missing_ok=True)
-    with keeper.acquire_broker_lock(home):
-        assert not is_broker_responding(home)

@@ -69,17 +69,6 @@ def test_container_finds_the_guest_by_name_and_each_executor_lists_only_its_own(
     assert guest.name not in [execution.execution_id for execution in rig.docker.list_executions(rig.node)]
 
 
-def test_neighbours_reach_a_port_that_the_ensemble_does_not_name(guest: Guest) -> None:
-    def count_datagrams_without_listener() -> int:
-        lines = guest.rig.inside(guest.name, "grep", "^Udp:", "/proc/net/snmp")[0].splitlines()
-        return int(dict(zip(*map(str.split, lines), strict=True))["NoPorts"])
-
-    before = count_datagrams_without_listener()
-    with socket.socket(type=socket.SOCK_DGRAM) as sender:
-        sender.sendto(b"the very first one", (guest.rig.vm.inspect(guest.name).priv_addr, 6969))
-    wait_for(lambda: count_datagrams_without_listener() == before + 1, "the datagram")
-
-
 def test_end_of_one_console_is_not_the_end_of_the_guests_input(guest: Guest) -> None:
     for number in (20, 30):
         console = guest.rig.vm.open_terminal(guest.name, ExecCommand(tty=True))

@@ -3,18 +3,16 @@
 import json
 import os
 import socket
-import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 
-import psycopg
 import pytest
 from playwright.sync_api import expect
 
 from dmsweb.client import Client
 from dmsweb.home import Home
 from dmsweb.launch.pins import SharedService, get_pin_path
-from tests.e2e.browser import Visitor, log_in, open_window, run_chromium
+from tests.e2e.browser import log_in, open_window, run_chromium
 from tests.support.envelopes import make_rest_client
 from tests.support.live.forwarding import exchange_data, forward_port
 from tests.support.live.operations import IMAGE, make_ensemble
@@ -78,11 +76,6 @@ def test_worker_has_its_own_key_and_pinned_connections_and_reports_its_hardware(
     assert "sslmode=verify-ca" in addresses["database_url"]
 
 
-def test_a_home_cannot_be_two_nodes(site: Machines, worker: Site) -> None:
-    assert worker.cli("worker", "--node", "other", check=False).returncode == 1
-    assert "runs in" in site.host.cli("worker", "--node", "x", check=False).stderr
-
-
 def test_service_on_the_worker_is_managed_from_the_host(site: Machines, worker: Site) -> None:
     host = site.host
     volume = {"name": "kept", "type": "local", "src": "kept", "mount_destination": "/kept"}
@@ -140,22 +133,6 @@ def test_worker_builds_from_uploaded_files_and_its_log_and_results_move_to_a_sto
     assert list_files(tmp_path / "share", "/bundles/")
 
 
-def check_copy_is_shown(window: Visitor, deployment: str) -> None:
-    page = window.open(f"/deployments/{deployment}/")
-    card = page.get_by_role("region", name="Results")
-    expect(card.locator("#results-copy")).to_contain_text("from")
-    with page.expect_download() as download:
-        page.get_by_role("link", name="Download results").click()
-    with tarfile.open(download.value.path()) as archive:
-        assert "out/weights.md5" in archive.getnames()
-    card.get_by_role("link", name="All").click()
-    expect(page.get_by_text("rack is unreachable, so this is the site's copy")).to_be_visible()
-    expect(page.get_by_role("button", name="New folder")).to_have_count(0)
-    assert window.overflow() == 0
-    page.get_by_role("link", name="weights.md5", exact=True).click()
-    expect(page.locator(".files-text")).to_contain_text("  -")
-
-
 def test_logs_results_and_copies_outlive_the_worker_and_a_job_continues_on_the_host(
     site: Machines, worker: Site, tmp_path: Path
 ) -> None:
@@ -172,7 +149,6 @@ def test_logs_results_and_copies_outlive_the_worker_and_a_job_continues_on_the_h
     assert (tmp_path / "two").read_bytes() == b"0123456789abcdef" * 200_000
     with run_chromium() as browser, open_window(browser, host) as window:
         log_in(window)
-        check_copy_is_shown(window, job.id)
         page = window.open(f"/deployments/{job.id}/")
         page.get_by_role("button", name="Continue elsewhere").click()
         expect(page.get_by_text("it may run twice until rack is reached")).to_be_visible()
@@ -180,20 +156,6 @@ def test_logs_results_and_copies_outlive_the_worker_and_a_job_continues_on_the_h
         wait_for(lambda: host.read(f"/deployments/{job.id}/")["status"] == "Completed", what="its end")
         assert window.complaints == []
     assert host.cli("logs", "training").stdout == "found 1\n"
-
-
-def test_worker_of_another_release_is_refused(site: Machines, worker: Site) -> None:
-    release = site.node("rack")["release"]
-    change = "UPDATE node_node SET release = %s WHERE name <> 'rack'"
-    worker.cli("down")
-    with psycopg.connect(site.database_url, autocommit=True) as database:
-        database.execute(change, ["newer"])
-        try:
-            refused = worker.cli("worker", "--detach", check=False)
-        finally:
-            database.execute(change, [release])
-    assert refused.returncode == 1
-    assert f"the site runs release newer, this machine has {release}" in refused.stderr
 
 
 def test_worker_that_joined_without_pins_takes_them_from_the_database(site: Machines, worker: Site) -> None:

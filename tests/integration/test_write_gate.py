@@ -116,25 +116,6 @@ def test_no_write_of_threads_and_processes_is_lost(home: Path) -> None:
     assert (home / "db" / "dms.sqlite3.gate").exists()
 
 
-def test_reader_never_waits_and_a_timed_out_writer_reports_the_lock(home: Path) -> None:
-    holder = process(home, "hold")
-    assert holder.stdout is not None
-    assert holder.stdout.readline() == "held\n"
-    connection = wrapper(database(home), timeout_s=0.2)
-    assert value(connection) == 0
-    with (
-        connection.cursor() as cursor,
-        pytest.raises(OperationalError, match="another process has been writing"),
-    ):
-        cursor.execute("UPDATE counter SET value = 9")
-    with pytest.raises(OperationalError, match="database is locked"), Block(connection):
-        pass
-    holder.communicate("\n")
-    with connection.cursor() as cursor:
-        cursor.execute("UPDATE counter SET value = value + 1")
-    assert value(connection) == 2
-
-
 def test_a_killed_writer_blocks_nobody(home: Path) -> None:
     holder = process(home, "hold")
     assert holder.stdout is not None

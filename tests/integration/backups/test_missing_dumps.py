@@ -24,6 +24,7 @@ from tests.support.deployments.idle_time import fall_asleep
 from tests.support.deployments.updates import make_service, make_service_ensemble, run_until_settled
 from tests.support.deployments.volume_copies import place
 from tests.support.live.restore import restore_volume
+from tests.support.rotation import rotate
 from workers.storage.backup.access import open_site_repository
 from workers.storage.backup.volumes.snapshots import back_up_volumes
 
@@ -73,7 +74,7 @@ def add_snapshot(name, *, days_ago, incomplete=""):
     )
 
 
-@pytest.mark.parametrize("end", [stop, crash, sleep_without_quota])
+@pytest.mark.parametrize("end", rotate([stop, crash, sleep_without_quota], 1, others=pytest.mark.soak))
 def test_backup_without_dump_is_incomplete_and_has_the_data(site, end):
     end(run_database(site))
     snapshots = back_up()

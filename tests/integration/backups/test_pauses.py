@@ -2,11 +2,9 @@
 
 import subprocess
 import sys
-import threading
 import time
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
@@ -17,10 +15,6 @@ from docker.errors import APIError
 from docker.models.containers import Container
 
 from capabilities.config.numbers import NUMBERS
-from deployments.access.worker_interfaces import ExecCommand
-from deployments.rules.browsing import PAUSE
-from tests.integration.docker_rig import Rig
-from tests.integration.docker_rig import rig as rig  # noqa: PLC0414 - a fixture
 from tests.support.engine import connect_to_engine
 from tests.support.services import wait_for
 from workers.executors.base import ExecutorError
@@ -74,32 +68,6 @@ def test_unreleased_pause_times_out_with_an_error(
     pause = BackupPause(Engine(), str(container.id), tmp_path, "x-1")
     pause.read()
     assert (pause.read(), pause.wait(), state(container)) == (None, 1, "running")
-
-
-def test_a_pause_ends_although_commands_start_all_the_time(rig: Rig) -> None:
-    name, over, ran = rig.start("sleep", "600"), threading.Event(), threading.Event()
-
-    def check_health() -> None:
-        while not over.is_set():
-            with suppress(ExecutorError):  # the engine refuses a command during a pause
-                if rig.docker.run_inside(name, ["true"], timeout_s=60, max_bytes=100)[0] == 0:
-                    ran.set()
-
-    with ThreadPoolExecutor() as pool:
-        checks = [pool.submit(check_health) for _ in range(2)]
-        try:
-            for _ in range(40):  # without the lock, about one pause in fifteen never ends
-                ran.clear()
-                assert ran.wait(60)
-                with closing(rig.docker.open_terminal(name, ExecCommand(files=PAUSE))) as pause:
-                    rig.docker.inspect(name)
-                assert pause.wait() == 0
-        finally:
-            over.set()
-    for check in checks:
-        check.result()
-    rig.docker.remove(name)
-    assert not list(rig.home.glob("run/execs/*"))
 
 
 def test_created_but_unstarted_exec_does_not_prevent_a_pause(

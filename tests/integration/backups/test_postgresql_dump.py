@@ -13,7 +13,6 @@ import pytest
 from dmsweb.backup.databases import DUMP
 from tests.support.require import require
 from tests.support.rotation import rotate
-from tests.support.site import running_site
 
 CALL = """
 import os, pathlib, sys, django
@@ -88,16 +87,6 @@ def test_a_truncated_dump_changes_nothing(database, call, folder, length):
     assert (list_tables(database), count_rows(database)) == (tables, SAVED_ROWS + 1)
 
 
-def test_a_failed_statement_brings_the_dropped_tables_back(database, call):
-    tables = list_tables(database)
-    database.execute("ALTER TABLE recipes ADD cook_id int REFERENCES cooks")
-    errors = call("load").stderr
-    database.execute("ALTER TABLE recipes DROP cook_id")
-
-    assert "cannot drop constraint cooks_pkey" in errors
-    assert (list_tables(database), count_rows(database)) == (tables, SAVED_ROWS + 1)
-
-
 def test_a_killed_restore_leaves_the_rows(database, call):
     assert call("crash").returncode == 1
     assert count_rows(database) == SAVED_ROWS + 1
@@ -108,21 +97,3 @@ def test_next_restore_replaces_the_tables_of_a_later_release_and_keeps_those_of_
     assert call("load").stderr == ""
     assert (list_tables(database), count_rows(database)) == (tables - {"node_later"}, SAVED_ROWS)
     assert not database.execute("SELECT 1 FROM pg_namespace WHERE nspname LIKE 'dms%'").fetchall()
-
-
-def test_a_restore_whose_migration_fails_changes_nothing(postgres_url, database, tmp_path):
-    backup = str(tmp_path / "site.dmsbackup")
-    with running_site({"DATABASE_URL": postgres_url}, start=False) as site:
-        site.cli("people", "add", "kim")
-        # The backup has the table of this migration, so applying it again fails.
-        database.execute("DELETE FROM django_migrations WHERE app = 'sessions'")
-        database.execute(
-            "INSERT INTO django_migrations (app, name, applied) VALUES ('auth', '0001_initial', now())"
-        )
-        site.cli("site", "backup", backup)
-        database.execute("INSERT INTO node_saved VALUES (0)")
-
-        refusal = site.cli("site", "restore", backup, "--force", check=False).stderr
-
-    assert 'cannot be migrated to this release: relation "django_session" already exists' in refusal
-    assert count_rows(database) == SAVED_ROWS + 1

@@ -3,13 +3,11 @@
 import os
 import shutil
 import subprocess
-from contextlib import ExitStack, nullcontext
-from datetime import timedelta
+from contextlib import nullcontext
 from pathlib import Path
 from unittest.mock import DEFAULT, Mock, patch
 
 import pytest
-from django.conf import settings
 from django.utils import timezone
 
 from capabilities.services import ensure_user_identity
@@ -19,12 +17,8 @@ from deployments.models import Allocation, Transfer, VolumeBackup
 from deployments.placement.quota.services import set_quota
 from deployments.storage.backup.selectors import describe_skipped_volumes, list_volumes_to_back_up
 from deployments.storage.backup.services import record_backup_outcome
-from deployments.storage.transfer import progress
 from dmsweb.accounts.services import create_user
-from dmsweb.backup.repository import run_repository_backup
-from node.backup.models import BackupRun, Snapshot
-from node.backup.rules.tags import SnapshotTags
-from node.backup.services import read_site_did_column, record_snapshot
+from node.backup.models import Snapshot
 from node.backup.snapshots import sync_snapshot_rows
 from node.models import Volume
 from node.notice.models import Notice
@@ -33,7 +27,6 @@ from tests.support.deployments import factories
 from tests.support.deployments.volume_copies import VolumeSite, get_refusal
 from tests.support.deployments.volume_copies import place as place
 from tests.support.live.restore import restore_volume
-from tests.support.require import require
 from tests.support.rotation import rotate
 from tests.support.trees import MIB, describe_folder
 from workers.executors.docker.engine import build_unreachable_error
@@ -67,7 +60,7 @@ def noted(site: VolumeSite, name: str) -> int:
     return Snapshot.objects.create(restic_id="0" * 64, root=name, size_bytes=20 * MIB, **place).pk
 
 
-@pytest.mark.parametrize("root", [True, False])
+@pytest.mark.parametrize("root", rotate([True, False], 1, others=pytest.mark.soak))
 def test_volume_is_restored_in_place_with_owners_links_and_unusual_names(
     site: VolumeSite, root: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -86,7 +79,7 @@ def test_volume_is_restored_in_place_with_owners_links_and_unusual_names(
 
 @pytest.mark.parametrize(
     ("saves", "restores"),
-    rotate([(True, False), (True, True), (False, True), (False, False)], 2, others=pytest.mark.soak),
+    rotate([(True, False), (True, True), (False, True), (False, False)], 1, others=pytest.mark.soak),
 )
 def test_volumes_of_a_lost_machine_are_restored_with_or_without_root(
     site: VolumeSite, saves: bool, restores: bool, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
@@ -143,7 +136,7 @@ def test_deleted_volume_can_be_restored_and_its_mirror_is_removed(
     assert [(site.folder(name) / "notes").read_text() for name in site.names()] == ["precious"] * 2
 
 
-@pytest.mark.parametrize("root", [True, False])
+@pytest.mark.parametrize("root", rotate([False, True], 1, others=pytest.mark.soak))
 def test_single_file_is_restored_with_its_owner_and_overwrites_only_on_request(
     site: VolumeSite, root: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -257,30 +250,6 @@ def test_restic_gets_a_view_in_which_no_link_leads_out_of_the_volume(tmp_path: P
     assert done.returncode == 1 and not done.stdout
 
 
-def test_restore_under_a_new_name_resumes_its_partial_copy(site: VolumeSite) -> None:
-    site.volume("data", "precious")
-    transfer = Transfer.objects.get(pk=site.ask("restore", Backup=saved(site, "data"), As="back")["ID"])
-    progress.open_transfer_copy(
-        transfer, progress.build_receive_request(transfer, progress.require_transfer_source(transfer))
-    )
-    assert site.worked(transfer.pk).state == "done"
-    assert (site.folder("back") / "notes").read_text() == "precious"
-
-
-def test_a_sparse_file_needs_and_takes_no_more_disk_than_before(site: VolumeSite, tmp_path: Path) -> None:
-    site.volume("data")
-    with (site.folder("data") / "disk").open("wb") as file:
-        file.write(b"begin")
-        file.truncate(64 * MIB)
-    number = saved(site, "data")
-    set_quota(site.alice, {"disk_bytes": 16 * MIB})
-    assert restore_volume(site, number, As="back") == ("done", "")
-    restore_snapshot_to_folder(open_site_repository(), Snapshot.objects.get(pk=number), tmp_path / "new")
-    for folder in (site.folder("back"), tmp_path / "new"):
-        assert describe_folder(folder) == describe_folder(site.folder("data"))
-        assert (folder / "disk").stat().st_blocks * 512 < MIB
-
-
 def test_deleted_volume_is_not_restored_beside_its_copy_without_a_target(site: VolumeSite) -> None:
     number = noted(site, "data")
     Volume.objects.update(node=factories.make_node())
@@ -336,39 +305,9 @@ def test_changing_the_repository_reports_the_backups_left_behind(site: VolumeSit
     assert f"1 backup of 1 volume, which stay in {tmp_path / 'repository'}" in said
 
 
-@pytest.mark.django_db(databases=["default", "nonces"])
-def test_lowering_retention_frees_a_full_repository(site: VolumeSite, tmp_path: Path) -> None:
-    require("root")
-    (disk := tmp_path / "disk").mkdir()
-    with ExitStack() as stack:
-        subprocess.run(["mount", "-t", "tmpfs", "-o", "size=12m", "tmpfs", disk], check=True)
-        stack.callback(subprocess.run, ["umount", disk], check=True)
-        root = ensure_user_identity(create_user("root", admin=True))
-        site.ask(
-            "/dms/backup/set",
-            root,
-            Address=str(disk / "repository"),
-            KeepDaily=1,
-            KeepWeekly=0,
-            KeepMonthly=0,
-        )
-        for days in (6, 5):
-            (tmp_path / "old").write_bytes(os.urandom(4 * MIB))
-            old = open_site_repository().backup(
-                tmp_path / "old", SnapshotTags(read_site_did_column(), "schedule")
-            )
-            row = record_snapshot(old, reason="schedule")
-            Snapshot.objects.filter(pk=row.pk).update(created_at=timezone.now() - timedelta(days=days))
-        (ballast := settings.DMS_HOME.path("ballast")).write_bytes(os.urandom(5 * MIB))
-        stack.callback(ballast.unlink)
-        stack.enter_context(
-            patch("dmsweb.backup.writer.databases.dump_databases", return_value={})
-        )  # it is in memory
-        assert run_repository_backup(BackupRun.objects.create(kind="backup"), lambda step: None)[1] == []
-        assert len(open_site_repository().list_snapshots()) == 1
-
-
-@pytest.mark.parametrize(("is_direct", "writes"), [(True, 1), (True, 100), (False, 100)])
+@pytest.mark.parametrize(
+    ("is_direct", "writes"), rotate([(True, 100), (True, 1), (False, 100)], 1, others=pytest.mark.soak)
+)
 def test_volume_that_keeps_changing_during_its_backup_is_reported(
     site: VolumeSite, monkeypatch: pytest.MonkeyPatch, is_direct: bool, writes: int
 ) -> None:

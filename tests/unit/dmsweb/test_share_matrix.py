@@ -22,6 +22,7 @@ from node.models import Node, Volume
 from node.volume.person_keys import append_person_key
 from tests.support.deployments import factories
 from tests.support.node.messaging import Sender
+from tests.support.rotation import rotate
 from tests.support.web.access_matrix import roll_back_changes
 from tests.support.web.share_matrix import NAME, Probe, ShareScene
 from tests.unit.dmsweb.access import BEHAVIORS, ROUTES, SHARED
@@ -87,7 +88,7 @@ def against_the_lines(things: ShareScene, every: dict[str, Probe]) -> dict[str, 
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("unnamed", [False, True])
+@pytest.mark.parametrize("unnamed", rotate([False, True], 1, others=pytest.mark.soak))
 def test_remote_volume_follows_the_same_share_matrix(things: ShareScene, unnamed: bool) -> None:
     provider = ensure_peer_identity(Sender().did)
     there = Node.known.create(identity=provider, name="there", peer_id="there", site=provider.did)

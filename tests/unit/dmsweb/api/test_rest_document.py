@@ -40,7 +40,7 @@ CHECKS = [
     checks.response_schema_conformance,
 ]
 SEED = int(os.environ.get("DMS_API_SEED", get_search_seed()))
-SLICES = 24 if is_soak() else 8
+SLICES = 24
 # Values that match their types, and that databases, clocks or encodings cannot hold.
 EDGES: dict[str, list[Any]] = {
     "string": [
@@ -238,7 +238,7 @@ def test_boundary_values_cause_no_server_error(judge: Judge, some_operations: li
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("mode", list(GenerationMode))
+@pytest.mark.parametrize("mode", rotate(list(GenerationMode), 1, others=pytest.mark.soak))
 @pytest.mark.sqlite
 def test_generated_requests_cause_no_server_error(
     judge: Judge, some_operations: list[Any], mode: GenerationMode

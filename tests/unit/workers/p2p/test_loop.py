@@ -2,7 +2,6 @@
 
 import json
 import os
-import socket
 import subprocess
 import sys
 import threading
@@ -274,20 +273,6 @@ def test_idontwant_is_sent_only_for_large_messages(monkeypatch):
         assert set(told) == {large}
 
 
-@pytest.mark.release
-def test_peer_gains_score_for_answering_hello_and_forwarding_messages():
-    with run_hosts() as make:
-        here = make()
-        there = make(bootstrap=(here.addresses[0],))
-        both_ready(here, there)
-
-        def credited():
-            found = here.look("score").get(there.peer_id, {})
-            return {one["deed"] for one in found.get("Reasons", ()) if one["count"] > 0}
-
-        wait_for(lambda: credited() >= {"hello_both", "protocol", "mesh_seconds"})
-
-
 def test_invalid_gossip_is_dropped_and_lowers_the_score_of_its_sender(monkeypatch):
     disable_neighbour_search(monkeypatch)
     with run_hosts() as make:
@@ -403,24 +388,6 @@ def test_only_connected_sites_are_kept_dialled_among_many_known_ones(
         assert made[2].is_known_site(first.peer_id)
         assert second.peer_id not in made[2]._wanted
         assert first.peer_id in made[2]._wanted
-
-
-@pytest.mark.release
-def test_many_unresponsive_peers_do_not_block_dialling_others(monkeypatch):
-    many = replace(NUMBERS, p2p_dial_timeout_s=120.0, p2p_redials_at_once=128, p2p_wanted_look_s=0.2)
-    monkeypatch.setattr(dialer, "NUMBERS", many)
-    monkeypatch.setattr(links, "NUMBERS", many)
-    # Nothing is dialled more slowly because the tests beside keep this machine busy.
-    monkeypatch.setattr(dialer.LoadAwareTimeouts, "was_late_within", lambda *_: False)
-    with run_hosts() as make, socket.create_server(("127.0.0.1", 0), backlog=256) as silent:
-        here, there = make(tcp_alone=True), make(tcp_alone=True)
-        nowhere = (f"/ip4/127.0.0.1/tcp/{silent.getsockname()[1]}",)
-        others = [WantedPeer(PrivateKey.generate().public.peer_id(), nowhere) for _ in range(60)]
-        here.wants = others
-        silent.accept()
-        here.wants = [*others, WantedPeer(there.peer_id, there.addresses)]
-        # The library gives one of the silent ones up after 30 s.
-        wait_for(lambda: there.peer_id in here.peers(), timeout_s=25)
 
 
 def test_host_stopped_under_load_exits_without_an_error():

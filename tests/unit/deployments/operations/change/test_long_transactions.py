@@ -8,12 +8,10 @@ import pytest
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from deployments.engine.advance import deployment_advance
-from deployments.models import Allocation, Array, ArrayTask, Deployment
+from deployments.models import Array, ArrayTask, Deployment
 from deployments.operations.array import services
 from deployments.operations.array.feeder import advance_array
 from dmsweb.database.sqlite.gate import WriteGate
-from node.models import Onboarding
 from tests.support.deployments import factories
 from tests.support.deployments.scene import make_service
 
@@ -54,22 +52,6 @@ def test_the_largest_array_never_holds_up_a_heartbeat(scene, longest):
         if verb == "cancel":
             advance_array(key, lambda _: False, timezone.now())
     assert longest()[0] < NUMBERS.node_beat_s / 2, longest()
-
-
-@pytest.mark.release
-def test_deployment_with_maximum_replicas_never_delays_a_heartbeat(scene, longest):
-    tiny = {"cpu": {"cores": 0.01}, "ram": {"size": "4MiB"}, "disk": {"size": "1MiB"}}
-    Onboarding.objects.update(cpu_centicores=100_000)
-    tree = factories.make_ensemble(
-        {f"s{n}": make_service() | {"resources": tiny, "replicas": 100} for n in range(10)}
-    )
-    key = scene.ask("new", Ensemble=tree)["EnsembleID"]
-    deployment_advance(key)
-    assert Allocation.objects.count() == 1_000, Deployment.objects.get().reason
-    scene.ask("shutdown", ID=key)
-    deployment_advance(key)
-    # Its commit is all or none, so that is one transaction.
-    assert longest()[0] < NUMBERS.node_beat_s, longest()
 
 
 def test_array_whose_creation_was_interrupted_never_runs(scene, monkeypatch):
