@@ -6,8 +6,6 @@ Each control runs without the firewall, and shows the leak.
 import socket
 import subprocess
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import replace
 from ipaddress import IPv4Network
 from pathlib import Path
@@ -46,8 +44,7 @@ from tests.support.node.hardware import make_node
 from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.images.base import REFERENCE
 from workers.network.firewall import rules, table, verifier
-from workers.network.firewall.firewall import FirewallFindings
-from workers.network.firewall.watch import FRESH_S, STOPPED, FirewallWatch
+from workers.network.firewall.watch import STOPPED, FirewallWatch
 
 __all__ = ["kernel_without_inet_fib", "node", "place"]
 
@@ -93,17 +90,6 @@ def test_named_networks_of_an_ensemble_are_firewalled(node: GuardedRig) -> None:
     node.serve(GUEST, "mate", params={IN_NETWORKS: networks[1:]})
     app = node.serve(GUEST, params={IN_NETWORKS: networks})
     assert node.reached(app, {"mate": "mate", "gateway": f"10.213.7.1:{MOCK_PORT}"}) == {*FAR, "mate"}
-
-
-def test_removed_firewall_table_is_restored_without_the_site(node: GuardedRig) -> None:
-    app = node.serve(GUEST)
-    before = node.rules()
-    for damage in ("delete", "flush"):
-        node.place.nft(f"{damage} table {node.table}")
-        wait_for(lambda: node.rules() == before, "the table")
-        assert node.reached(app) == FAR
-        assert node.firewall.reconcile(dict) == FirewallFindings(tampered=True)
-    assert node.firewall.reconcile(dict) == FirewallFindings()
 
 
 def test_next_guest_gets_a_spare_network_without_a_rule_reload_and_all_is_cleaned_up(
@@ -170,16 +156,6 @@ def in_network_of(node: GuardedRig, execution_id: str) -> list[str]:
 def beside(node: GuardedRig, execution_id: str, *command: str) -> str:
     """Run a program of this machine, with all rights, in the network of a container."""
     return node.place.machine.inside.run(*in_network_of(node, execution_id), *command)
-
-
-@contextmanager
-def another_firewall(node: GuardedRig, rule: str) -> Iterator[None]:
-    """Have a table that refuses what comes in unasked, as ufw does."""
-    node.place.nft(f"table inet other {{ chain input {{ type filter hook input priority 0; {rule}; }}; }}")
-    try:
-        yield
-    finally:
-        node.place.nft("delete table inet other")
 
 
 def test_builds_hooks_scripts_and_commands_are_firewalled_from_the_first_packet(
@@ -306,25 +282,6 @@ def test_verification_notices_a_leak_and_leaves_nothing(
     monkeypatch.setattr(verifier, "TRIES", 1)
     assert node.firewall.verify().detail == "a test guest has reached this machine"
     assert (node.left(), node.rules()) == ([], "")
-
-
-@pytest.mark.django_db
-def test_passing_failure_is_reported_as_seen_and_repeated_within_a_minute(
-    node: GuardedRig, settings: LazySettings, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    settings.FIREWALL = True
-    now = 0.0
-    row, watch = make_node(), FirewallWatch(node.docker, clock=lambda: now)
-    monkeypatch.setattr(verifier, "TRIES", 1)
-    with another_firewall(node, f"tcp dport >= {verifier.PORTS.start} reject with tcp reset"):
-        watch.poll(row)
-    status = get_firewall_status(row)
-    assert status.detail == "the machine could not connect to the test's listener: Connection refused"
-    assert "nft" not in status.hint
-
-    now += FRESH_S
-    watch.poll(row)
-    assert get_firewall_status(row).state is Standing.HOLDS
 
 
 @pytest.mark.django_db

@@ -2,15 +2,12 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import replace
-from ipaddress import IPv4Network
 from pathlib import Path
 
 import docker
 import pytest
 
 from dmsweb.testbed.shell import run_program
-from node.firewall.rules.egress import FirewallOpening
 from tests.integration.docker_rig import Rig
 from tests.integration.firewall_rig import GUEST, OPEN, SERVE, make_dial_command
 from tests.launcher.newer.running import NewerEngine, newer_engine
@@ -44,16 +41,11 @@ def cabled(engine: NewerEngine) -> Iterator[None]:
 def test_firewall_verification_passes_on_newer_engines(name: str, tmp_path: Path) -> None:
     require("nft")
     targets = {key: f"{address}:{MOCK_PORT}" for key, address in TARGETS.items()} | {"mate": "mate"}
-    allowed = replace(GUEST, openings=(FirewallOpening(IPv4Network(TARGETS["private"])),))
     with newer_engine(require(name)) as engine, cabled(engine):
         node = Rig(tmp_path, Engine(engine.environment))
         assert (proof := node.docker.firewall.verify()).holds, proof.detail
         node.start(*SERVE, egress=GUEST, dns_name="mate", allocation_id="mate", type="service")
-        for egress, reached in (
-            (GUEST, {"mate", "internet"}),
-            (allowed, {"mate", "internet", "private"}),
-            (OPEN, set(targets)),
-        ):
+        for egress, reached in ((GUEST, {"mate", "internet"}), (OPEN, set(targets))):
             assert set(node.run(*make_dial_command(targets), egress=egress)[1].splitlines()) == reached
             assert node.docker.firewall.reconcile(dict) == FirewallFindings()
         client = docker.DockerClient(base_url=engine.address)

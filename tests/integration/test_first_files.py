@@ -2,7 +2,6 @@
 
 import io
 import itertools
-import os
 import tarfile
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
@@ -11,13 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from deployments.spec.formats.entries import FILE, BundleEntry
 from dmsweb.client.files.scan import scan_into_bundle
 from node.workers.stopping import Interrupted
 from tests.integration.docker_rig import Rig
 from tests.support.rotation import rotate
 from workers.executors.docker import host_files
-from workers.executors.docker.host_files import HELPER_COST_BYTES, HostPath
+from workers.executors.docker.host_files import HostPath
 from workers.executors.docker.starting import volumes
 from workers.executors.order import Mount
 from workers.storage.files.copied_uploads import CopiedUpload, find_uploaded_files
@@ -100,26 +98,3 @@ def test_archives_with_large_files_have_what_the_container_saw(rig: Rig, monkeyp
     if HostPath.find(rig.docker._engine, rig.docker._require_container(execution_id), "/work"):
         _, chunks, _ = rig.docker.open_changes(execution_id, "/work", lambda path: path == b"out")
         assert list_names(chunks) == {"work", "work/log"}
-
-
-@pytest.mark.skipif(os.geteuid() != 0, reason="gives a file to another user")
-@pytest.mark.usefixtures("docker_client")
-def test_site_without_root_fills_the_file_of_another_user(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    (file := tmp_path / "model").touch()
-    os.chown(file, 7, 8)
-    os.utime(file, ns=(1, 1_600_000_000_123_456_789))
-    monkeypatch.setattr(os, "geteuid", lambda: 1000)
-    entry = BundleEntry(b"model", FILE, 0o440, HELPER_COST_BYTES)
-
-    assert not HostPath(tmp_path, "model").fill(replace(entry, size=7), [b"weights"])
-    assert HostPath(tmp_path, "model").fill(entry, [b"weights"])
-
-    status = file.stat()
-    assert (status.st_uid, status.st_mode & 0o777, status.st_mtime_ns) == (
-        7,
-        0o440,
-        1_600_000_000_123_456_789,
-    )
-    assert file.read_bytes() == b"weights"

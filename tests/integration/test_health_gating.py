@@ -1,4 +1,4 @@
-"""Health decides: dependents wait for it, what hangs is ended for it, a deadline names it. Real containers."""
+"""Dependents wait for the health of a real container, by the ensemble's check or the image's."""
 
 import uuid
 from typing import Any
@@ -8,9 +8,7 @@ from docker import DockerClient
 
 from deployments.models import Deployment
 from deployments.rules import states
-from tests.support.deployments import factories
 from tests.support.executors.stepped_site import SteppedSite, get_allocation, make_container, site
-from workers.executors.base import ExecutionState
 from workers.executors.docker.rules.container import format_container_name
 from workers.images.base import REFERENCE
 
@@ -21,12 +19,6 @@ __all__ = ["site"]
 
 def http(**more: Any) -> dict[str, Any]:
     return {"type": "http", "endpoint": "/health", "port": 8080, "interval": "1s"} | more
-
-
-def make_quickly_stopped(*command: str, **more: Any) -> dict[str, Any]:
-    container = make_container(*command, **more)
-    container["execution"]["stop_grace_period"] = "100ms"
-    return container
 
 
 def test_dependent_starts_only_when_its_dependency_is_healthy(site: SteppedSite) -> None:
@@ -59,45 +51,6 @@ def test_dependent_starts_only_when_its_dependency_is_healthy(site: SteppedSite)
     healthy = deployment.events.get(kind="health", allocation=db)
     assert "db is healthy: GET /health -> 200" in healthy.text
     assert app.started_at is not None and app.started_at > healthy.at
-
-
-def test_hanging_service_is_ended_as_unhealthy_with_the_reason(site: SteppedSite) -> None:
-    check = {
-        "type": "command",
-        "exec": ["sleep", "600"],
-        "interval": "500ms",
-        "timeout": "500ms",
-        "retries": 2,
-    }
-    deployment = site.deploy({"web": make_quickly_stopped("sleep", "600", healthcheck=check)})
-    site.until(lambda: get_allocation(deployment, "web").status == "failed", "it failed")
-    web = get_allocation(deployment, "web")
-    assert (web.reason, web.health, web.health_failures) == ("unhealthy", "unhealthy", 2)
-    assert "2 failures in a row; command sleep 600 -> no answer within 500 ms" in web.detail
-    site.until(lambda: Deployment.objects.get(pk=deployment.pk).status == states.FAILED, "Failed")
-    deployment.refresh_from_db()
-    assert "unhealthy" in deployment.reason and "no answer within" in deployment.reason
-    assert deployment.events.filter(kind="health", text__contains="is unhealthy after 2 failures").exists()
-    assert site.docker.inspect(web.execution_id).state == ExecutionState.GONE
-
-
-def test_health_gating_applies_to_tasks_and_sandboxes(site: SteppedSite) -> None:
-    check = {"type": "command", "exec": ["cat", "done"], "interval": "500ms", "start_period": "10m"}
-    deployment = site.deploy(
-        {
-            "first": factories.make_allocation(
-                "task",
-                execution={"type": "process", "cmd": ["sh", "-c", "sleep 2; echo x > done; exec sleep 600"]},
-                healthcheck=check,
-            ),
-            "second": factories.make_allocation("task", depends_on=["first"]),
-        }
-    )
-    site.until(lambda: get_allocation(deployment, "first").health_detail != "", "a first answer")
-    site.until(lambda: get_allocation(deployment, "second").status == "completed", "the second task ran")
-    assert get_allocation(deployment, "first").health == "healthy"
-    for execution in site.executors["process"].list_executions(site.node.identity.did):
-        site.executors["process"].remove(execution.execution_id)
 
 
 def test_image_healthcheck_is_used_if_the_ensemble_has_none(

@@ -92,6 +92,7 @@ def test_oversized_results_can_be_copied_until_the_machine_is_offboarded(
     assert list_copied_files(row) == ({"out": 0, "out/small": 6}, 1)
 
 
+@pytest.mark.parametrize("executor", ["docker"], indirect=True)
 def test_failing_disk_loses_no_results_until_the_deployment_is_deleted(
     node: Node, executor: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

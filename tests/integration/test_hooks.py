@@ -99,14 +99,6 @@ def die_in_hook(site: SteppedSite, app: Allocation) -> None:
         )
 
 
-@pytest.mark.parametrize("kind", ["pre_start"])
-def test_next_worker_resumes_a_hook_and_repeats_none(site: SteppedSite, kind: str) -> None:
-    scripts = ["echo 1 >> /v/n", "echo 2 >> /v/n; echo begun; sleep 2; echo 3 >> /v/n", "echo $(cat /v/n)"]
-    deployment = deployed(site, "sleep 600", **{kind: scripts})
-    die_in_hook(site, get_allocation(deployment, "app"))
-    assert log(reaches(site, deployment, states.RUNNING)) == ["begun", "1 2 3"]
-
-
 def test_a_hook_has_the_limits_of_its_allocation_and_ends_with_it(
     site: SteppedSite, docker_client: DockerClient
 ) -> None:

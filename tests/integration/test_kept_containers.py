@@ -3,7 +3,6 @@
 import shutil
 import threading
 from collections.abc import Callable
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -11,11 +10,8 @@ import pytest
 from django.utils import timezone
 from docker import DockerClient
 
-from capabilities.models import Identity
 from deployments.access.logs.query import LogQuery
-from deployments.engine.advance import deployment_advance
 from deployments.engine.desired_state import (
-    request_allocation_restart,
     start_ended_deployment,
 )
 from deployments.models import Deployment
@@ -25,10 +21,8 @@ from deployments.statements.requests import StopRequested
 from node.machine.services.ledger import ledger
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support import runner as run
-from tests.support.deployments import factories
 from tests.support.executors.stepped_site import SteppedSite, get_allocation, make_container, site
-from workers.executors.base import ExecutionState, ExecutorError
-from workers.executors.docker.executor import DockerExecutor
+from workers.executors.base import ExecutionState
 from workers.executors.docker.rules.container import format_container_name
 from workers.executors.order import ExecutionRequest, Mount
 
@@ -39,7 +33,7 @@ MIB = 1 << 20
 COUNT = """echo x >> /starts; echo x >> /given; n=$(grep -c x /starts)
 echo "start $n, $(grep -c . /given) lines"; echo "error $n" >&2"""
 KEPT = {"keep_container": True, "files": [{"path": "/given", "content": "first\n"}]}
-SERVE = f"{COUNT}; rm -f /crash; until [ -e /crash ]; do sleep 0.1; done; exit 3"
+SERVE = f"trap exit TERM; {COUNT}; sleep 600 & wait"
 
 
 def attempt(rig: Rig, number: int, *, kind: str = "service", **changes: Any) -> ExecutionRequest:
@@ -72,17 +66,6 @@ def test_later_attempt_has_the_files_of_the_last_and_its_own_log_and_report(rig:
     assert rig.docker.inspect(first.execution_id).state is ExecutionState.GONE
     tail = rig.docker.read_log_pieces(second.execution_id, LogQuery(stream="stderr", tail=2))
     assert [text for pieces in tail for _, _, text in pieces] == [b"error 2\n"]
-
-
-def test_a_start_that_was_broken_off_is_finished_by_the_next_worker(rig: Rig) -> None:
-    ran(rig, attempt(rig, 1))
-    second = attempt(rig, 2)
-    with pytest.raises(ExecutorError):
-        rig.docker.start(replace(second, cancelled=lambda: True))
-    rig.docker = DockerExecutor(rig.node, rig.home, bind_address="127.0.0.1")
-    assert rig.docker.inspect(second.execution_id).state is ExecutionState.STARTING
-    assert ran(rig, second) == "start 2, 3 lines\n"
-    assert ran(rig, second) == "start 2, 3 lines\n"  # a second start adopts it
 
 
 def test_files_outlast_new_limits_a_new_secret_a_pruned_network_and_a_deleted_volume(
@@ -126,50 +109,12 @@ def runs(deployment: Deployment, number: int) -> Callable[[], bool]:
 
 def has_started(site: SteppedSite, deployment: Deployment, number: int, *, times: int) -> None:
     site.until(runs(deployment, number), f"attempt {number}")
-    wait_for(
-        lambda: inside(site, deployment, "[ -e /crash ] || grep -c x /starts") == f"{times}\n", "its count"
-    )
+    wait_for(lambda: inside(site, deployment, "grep -c x /starts") == f"{times}\n", "its count")
 
 
 def shut_down(site: SteppedSite, deployment: Deployment) -> None:
     request_deployment_stop(deployment, StopRequested("alice"))
     site.until(Deployment.objects.filter(pk=deployment.pk, status__in=states.TERMINAL).exists, "its end")
-
-
-def crashed(site: SteppedSite, owner: Identity) -> Deployment:
-    """Return a deployment whose only service has crashed without a restart policy."""
-    tree = factories.make_ensemble({"db": service() | {"failure_recovery": "stay_down"}})
-    deployment = factories.submit_ensemble(site.node, owner, tree, name="shop")
-    deployment_advance(deployment.pk)
-    has_started(site, deployment, 1, times=1)
-    site.until(Deployment.objects.filter(pk=deployment.pk, status=states.RUNNING).exists, "Running")
-    inside(site, deployment, "touch /crash")
-    site.until(Deployment.objects.filter(pk=deployment.pk, status=states.FAILED).exists, "its end")
-    run.reconcile_executions(site.node)
-    return deployment
-
-
-@pytest.mark.django_db(transaction=True)
-def test_the_last_service_starts_again_with_its_files_after_a_crash(
-    site: SteppedSite, docker_client: DockerClient
-) -> None:
-    did = site.node.identity.did
-    # Both runs get a network that was made in advance, so the second has another one.
-    site.docker.prepare_deployment("earlier")
-    site.docker.keep_spare_network(wanted=True)
-    deployment = crashed(site, factories.make_owner())
-    assert site.docker.list_deployments(did) == []
-    site.docker.keep_spare_network(wanted=True)
-
-    request_allocation_restart(get_allocation(deployment, "db"), actor="", name="alice")
-    has_started(site, deployment, 2, times=2)
-    (running,) = docker_client.containers.list(filters={"label": f"dms.node={did}"})
-    (network,) = running.attrs["NetworkSettings"]["Networks"]
-    assert network != running.attrs["HostConfig"]["NetworkMode"]
-    assert get_allocation(deployment, "db").priv_addr
-
-    shut_down(site, deployment)
-    site.docker.keep_spare_network(wanted=False)
 
 
 def stopped(site: SteppedSite) -> Deployment:

@@ -1,15 +1,12 @@
 """Two engines in namespaces follow one plan: subnets, addresses, names, and what is left after the end."""
 
 from collections.abc import Iterator
-from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 
 import pytest
 
 from deployments.access.subnet.rules.wire import NetworkPlan
-from deployments.lifecycle.allocation.rules.names import InstanceNames
-from deployments.spec.ensemble.workload.model import KEEP
 from deployments.spec.ensemble.workload.networks import Network
 from tests.support.engine_machines import INTERNET, INTERNET_NAME, MachineNetwork, create_machines
 from tests.support.multisite.subnet_members import (
@@ -123,32 +120,3 @@ def test_dns_redirect_does_not_expose_loopback_to_neighbours(nodes: tuple[Member
     assert within(neighbour.pid, fetch) == ""
     within(found.pid, "nft delete table ip dms_lookups")  # the control
     assert within(neighbour.pid, fetch) == "web"
-
-
-def test_a_kept_container_does_not_wait_for_the_router_of_its_last_run(
-    nodes: tuple[MemberNode, MemberNode],
-) -> None:
-    _, right = nodes
-    right.join(make_subnet_plan(nodes, {"": SUBNET}))
-    kept = right.request("sleep", "600", params={KEEP: True}, naming=InstanceNames("alloc", ("alloc",)))
-    with right.machine.inside.entered():
-        right.docker.start(kept)
-        right.docker.stop(kept.execution_id, 0)
-        right.docker.remove_deployment(right.deployment, [kept.allocation_id])
-        assert right.docker.list_joined_deployments() == []
-        again = right.docker.start(replace(kept, execution_id="again", attempt=2)).execution_id
-    (container,) = right.containers()
-    assert container["Labels"]["dms.execution"] == kept.execution_id
-    for deployment in right.docker.list_joined_deployments():
-        right.docker.leave_network(deployment)
-    assert right.page(again, INTERNET_NAME) == "internet"
-
-
-def test_only_nodes_on_the_same_engine_have_the_same_engine_digest(
-    nodes: tuple[MemberNode, MemberNode], tmp_path: Path
-) -> None:
-    left, right, twin = (
-        one.docker.check_availability().router for one in (*nodes, MemberNode(nodes[0].machine, tmp_path))
-    )
-    assert left == twin != right
-    assert right

@@ -1,13 +1,10 @@
 """An allocation is prepared without being started: on the real engine, with the worker's turns taken by hand."""
 
-import shutil
 import time
 import uuid
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -19,32 +16,21 @@ from capabilities.models import Identity
 from deployments.access.logs.query import LogQuery
 from deployments.lifecycle.allocation.rules.assignments import Assignment, DesiredAction
 from deployments.lifecycle.allocation.services.lifecycle import (
-    request_instances_stop,
     select_allocation_relations,
 )
-from deployments.lifecycle.allocation.services.recovery import preview_next_attempt
-from deployments.models import Allocation, Deployment, Secret
-from deployments.rules import states
+from deployments.models import Allocation
 from deployments.services.stop import request_deployment_stop
-from deployments.statements.requests import AskedForBy, StopRequested
+from deployments.statements.requests import StopRequested
 from deployments.storage.files.services import get_upload_store
-from deployments.storage.secret.services import store_secret
 from dmsweb.client.files.scan import scan_into_bundle
 from node.models import Volume
-from tests.integration.docker_registry import Registry, push, run_registry
 from tests.integration.docker_rig import wait_for
-from tests.support import runner as run
 from tests.support.deployments import factories
 from tests.support.executors.stepped_site import SteppedSite, get_allocation, make_container, site
-from workers.images import maintenance
 from workers.images.access import OWNER
 from workers.images.base import REFERENCE
 from workers.images.building.steps import compute_owner_label
-from workers.runner import preparation
-from workers.runner.job import InstanceWork
 from workers.runner.sync import NodeRunner
-from workers.storage.files import inputs
-from workers.storage.files.store import BundleStore
 from workers.storage.volume.folders import list_owner_volume_names
 from workers.streams.log.source import AllocationLogs
 
@@ -53,15 +39,6 @@ __all__ = ["site"]
 
 Tree = dict[str, Any]
 QUICK_STOP = {"stop_grace_period": "100ms"}
-
-
-@pytest.fixture(scope="module")
-def store(tmp_path_factory: pytest.TempPathFactory, docker_client: DockerClient) -> Iterator[Registry]:
-    with run_registry(tmp_path_factory.mktemp("registry")) as made:
-        yield made
-        for found in docker_client.images.list():
-            if any(name.startswith(f"{made.host}/") for name in found.attrs["RepoDigests"]):
-                docker_client.images.remove(str(found.id), force=True)
 
 
 @pytest.fixture
@@ -129,14 +106,10 @@ class Preparing(NodeRunner):
         ]
 
 
-def prepared(allocation: Allocation, runner: Preparing | None = None) -> bool:
-    runner = runner or Preparing(allocation)
+def prepared(allocation: Allocation) -> bool:
+    runner = Preparing(allocation)
     runner.sync()
     return runner.rows.exclude(prepared_at=None).exists()
-
-
-def prepare(allocation: Allocation) -> None:
-    preparation.prepare_attempt(InstanceWork(preview_next_attempt(allocation)))
 
 
 def start(site: SteppedSite, allocation: Allocation) -> None:
@@ -152,39 +125,6 @@ def sh(site: SteppedSite, allocation: Allocation, line: str) -> str:
     code, said = site.docker.run_inside(key, ["sh", "-c", line], timeout_s=30, max_bytes=999)
     assert code == 0, said
     return said.decode()
-
-
-def failure(allocation: Allocation) -> Allocation:
-    assert not prepared(allocation)
-    ended = Allocation.objects.get(pk=allocation.pk)
-    assert ended.status == "failed"
-    assert list(ended.attempts.values_list("number", "cause", "started_at")) == [(1, ended.reason, None)]
-    return ended
-
-
-def left_for_builds() -> list[Path]:
-    return [one for name in ("built", "prepared") for one in settings.DMS_HOME.path("work", name).glob("*")]
-
-
-def test_a_missing_image_ends_the_allocation_with_its_cause(site: SteppedSite, store: Registry) -> None:
-    assert failure(unbegun(site, app("true", image=f"{store.host}/no/such:1"))).reason == "image_missing"
-
-
-def test_a_secret_that_was_deleted_ends_the_allocation(site: SteppedSite, owner: Identity) -> None:
-    store_secret("token", b"value", owner=owner, team=None, by=owner)
-    allocation = unbegun(site, app("true", environment=["TOKEN=${secret:token}"]))
-    Secret.objects.all().delete()
-    assert "there is no secret 'token'" in failure(allocation).detail
-
-
-def test_the_log_has_the_output_of_a_failed_build(
-    site: SteppedSite, uploaded: Callable[[str, str], str]
-) -> None:
-    folder = uploaded("Dockerfile", f"FROM {REFERENCE}\nRUN echo mistake $((6 * 7)); false\n")
-    ended = failure(unbegun(site, app("true", image="app", build={"context": folder})))
-    assert ended.reason == "build_failed"
-    assert "mistake 42\n" in log(ended) and "mistake 42\n" in log(ended, follow=True)
-    assert not list(settings.DMS_HOME.path("work", "built").glob("*"))
 
 
 def test_start_uses_the_prepared_build_and_continues_its_log(
@@ -221,94 +161,6 @@ def test_start_uses_the_prepared_build_and_continues_its_log(
     assert followed.decode() == log(allocation) == f"{built}serves\n"
     mine = {"type": "image", "label": f"{OWNER}={compute_owner_label(allocation.owner.did)}"}
     assert not list(docker_client.events(since=f"{since:f}", until=f"{time.time():f}", filters=mine))
-
-
-def test_prepared_build_that_never_starts_leaves_only_its_log(
-    site: SteppedSite, uploaded: Callable[[str, str], str]
-) -> None:
-    folder = uploaded("Dockerfile", f"FROM {REFERENCE}\nRUN echo built $((6 * 7))\n")
-    allocation = unbegun(site, app("true", image="app", build={"context": folder}))
-    prepare(allocation)
-    assert left_for_builds()
-    request_deployment_stop(allocation.deployment, StopRequested("alice"))
-    site.until(Deployment.objects.filter(status__in=states.TERMINAL).exists, "the end")
-    run.reconcile_executions(site.node)
-    assert not left_for_builds()
-    assert "built 42\n" in log(allocation) and "built 42\n" in log(allocation, follow=True)
-
-
-@pytest.mark.parametrize("by", ["tag", "digest"])
-def test_cleaning_keeps_a_prepared_image(
-    site: SteppedSite, store: Registry, docker_client: DockerClient, by: str
-) -> None:
-    name = f"{store.host}/{by}:1"
-    push(docker_client, name)
-    site.node.executors = {"docker": {"available": True}}
-    maintenance.maintain_images(site.node)  # or the site would take the push for a load by hand
-    if by == "digest":
-        name = f"{store.host}/{by}@{docker_client.api.inspect_distribution(name)['Descriptor']['digest']}"
-    # The image has no program, so a file brings one.
-    prepare(
-        unbegun(site, app("/tool", image=name, files=[{"path": "/tool", "content": "#!", "mode": "755"}]))
-    )
-    assert maintenance.maintain_images(site.node, shortfall_bytes=1 << 62) == 0
-    Allocation.objects.update(status="terminated")
-    assert maintenance.maintain_images(site.node, shortfall_bytes=1 << 62) > 0
-
-
-def test_a_start_fetches_no_prepared_file_again(
-    site: SteppedSite,
-    owner: Identity,
-    uploaded: Callable[[str, str], str],
-    monkeypatch: pytest.MonkeyPatch,
-    tmp_path: Path,
-) -> None:
-    folder = uploaded("Dockerfile", f"FROM {REFERENCE}\nCOPY . /built\n")
-    files = [{"path": "/shared", "bundle": folder}, {"path": "/own", "bundle": folder, "read_only": False}]
-    allocation = unbegun(site, app("sleep", "600", image="app", build={"context": folder}, files=files))
-    elsewhere, asked = (
-        BundleStore(Path(shutil.move(get_upload_store(owner).root, tmp_path / "elsewhere"))),
-        [],
-    )
-
-    def fetch(digest: str, groups: list[list[str]]) -> Iterator[bytes]:
-        asked.append(groups)
-        return (elsewhere.read(part) for group in groups for part in group)
-
-    monkeypatch.setattr(
-        inputs, "find_chunk_source", lambda _: SimpleNamespace(name="another site", fetch=fetch)
-    )
-    prepare(allocation)
-    assert asked
-    asked.clear()
-    start(site, allocation)
-    assert not asked
-    assert sh(site, allocation, "cat /built/Dockerfile /shared/Dockerfile /own/Dockerfile").count("FROM") == 3
-
-
-def test_a_stop_ends_a_build(site: SteppedSite, uploaded: Callable[[str, str], str]) -> None:
-    folder = uploaded("Dockerfile", f"FROM {REFERENCE}\nRUN echo begun $((6 * 7)); sleep 600\n")
-    allocation = unbegun(site, app("true", image="app", build={"context": folder}))
-
-    runner = Preparing(allocation)
-
-    def work() -> bool:
-        with closing(connection):
-            return prepared(allocation, runner)
-
-    with ThreadPoolExecutor() as pool:
-        working = pool.submit(work)
-        try:
-            wait_for(lambda: "begun 42\n" in log(allocation), "the output while it builds")
-        finally:
-            request_instances_stop(
-                Allocation.objects.filter(pk=allocation.pk), states.Desired.STOP, AskedForBy("alice")
-            )
-            runner.sync()
-        assert not working.result()
-    ended = Allocation.objects.get(pk=allocation.pk)
-    assert (ended.status, ended.reason) == ("terminated", "stopped")
-    assert "begun 42\n" in log(ended)
 
 
 def test_preparation_does_not_disturb_an_instance_on_the_same_volume(

@@ -34,10 +34,10 @@ def test_foreign_processes_are_invisible(bench: Bench) -> None:
     assert ended.cause is Cause.EXIT_CODE
 
 
-@pytest.mark.parametrize("path", ["/root", "/etc/shadow", "/var/run/docker.sock", "/sys"])
-def test_host_files_are_not_visible(bench: Bench, path: str) -> None:
-    ended, _ = bench.finish("ls", path)
-    assert (ended.cause, ended.exit_code) == (Cause.EXIT_CODE, 2)
+def test_host_files_are_not_visible(bench: Bench) -> None:
+    paths = ["/root", "/etc/shadow", "/var/run/docker.sock", "/sys"]
+    script = f"for path in {' '.join(paths)}; do ls $path >/tmp/listing 2>&1; echo $path $?; done"
+    assert bench.finish("sh", "-c", script)[1].splitlines() == [f"{path} 2" for path in paths]
 
 
 def test_site_home_and_other_sandboxes_are_not_visible(bench: Bench) -> None:

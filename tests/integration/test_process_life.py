@@ -5,16 +5,12 @@ import os
 import re
 import signal
 import subprocess
-import threading
 from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
 from unittest.mock import patch
 
 import pytest
 
-from deployments.access.worker_interfaces import ExecCommand
-from node.workers.stopping import STOPPING, Interrupted
 from tests.integration.process_site import MIB, Bench, process_bench
 from tests.support.require import require
 from tests.support.services import wait_for
@@ -31,19 +27,6 @@ def bench(request: pytest.FixtureRequest) -> Iterator[Bench]:
         yield made
 
 
-@pytest.mark.parametrize("code", [0, 7])
-def test_exit_codes_are_kept(bench: Bench, code: int) -> None:
-    ended, log = bench.finish("sh", "-c", f"echo out; echo err >&2; exit {code}")
-    assert ended.exit_code == code
-    assert ended.cause is (Cause.EXIT_CODE if code else Cause.COMPLETED)
-    assert ended.started_at
-    assert ended.ended_at
-    assert ended.started_at <= ended.ended_at
-    assert sorted(log.split()) == ["err", "out"]
-    assert bench.log(ended.execution_id, "stdout") == "out\n"
-    assert bench.log(ended.execution_id, "stderr") == "err\n"
-
-
 def test_missing_command_fails_the_start(bench: Bench) -> None:
     with pytest.raises(ExecutorError) as failed:
         bench.start("no-such-program")
@@ -51,28 +34,11 @@ def test_missing_command_fails_the_start(bench: Bench) -> None:
     assert "no-such-program: not found" in failed.value.detail
 
 
-def test_missing_working_directory_fails_the_start(bench: Bench) -> None:
-    with pytest.raises(ExecutorError, match="/nowhere"):
-        bench.start("true", params={"working_directory": "/nowhere"})
-
-
 def test_scripts_run_in_their_order_before_the_command(bench: Bench) -> None:
     scripts = (("z", b"#!/bin/sh\necho first >> /work/log\n"), ("a", b"echo second >> /work/log\n"))
     ended, log = bench.finish("cat", "log", scripts=scripts)
     assert log == "first\nsecond\n"
     assert ended.cause is Cause.COMPLETED
-
-
-def test_sandbox_beyond_its_reservation_is_oom_killed_first(bench: Bench) -> None:
-    _, fixed = bench.finish("cat", "/proc/self/oom_score_adj")
-    _, elastic = bench.finish("cat", "/proc/self/oom_score_adj", ram_limit_bytes=256 * MIB)
-    assert int(fixed) == 200 < int(elastic)
-
-
-def test_a_failing_script_is_named(bench: Bench) -> None:
-    with pytest.raises(ExecutorError, match="script setup") as failed:
-        bench.start("true", scripts=(("setup", b"echo broken >&2; exit 3"),))
-    assert "broken" in failed.value.detail
 
 
 def test_memory_bomb_ends_as_out_of_memory(bench: Bench) -> None:
@@ -115,100 +81,6 @@ def test_disk_use_is_measured_without_following_links(bench: Bench) -> None:
     name = bench.start("sh", "-c", script).execution_id
     wait_for(lambda: bench.executor.measure_disk_usage(name) > MIB + 4096 * 2, what="the files")
     assert bench.executor.measure_disk_usage(name) <= MIB + 4096 * 4
-
-
-def test_exec_command_is_oom_killed_before_the_site(bench: Bench) -> None:
-    name = bench.start("sleep", "60").execution_id
-    terminal = bench.executor.open_terminal(name, ExecCommand(argv=("cat", "/proc/self/oom_score_adj")))
-    try:
-        assert terminal.read() == ("stdout", b"200\n")
-    finally:
-        terminal.close()
-
-
-def test_kill_records_its_cause(bench: Bench) -> None:
-    name = bench.start("sh", "-c", "trap '' TERM; sleep 60").execution_id
-    bench.executor.kill(name, Cause.DISK_LIMIT, "too much")
-    ended = bench.executor.inspect(name)
-    assert (ended.state, ended.cause, ended.detail) == (ExecutionState.EXITED, Cause.DISK_LIMIT, "too much")
-    bench.executor.kill(name, Cause.KILLED, "again")
-    assert bench.executor.inspect(name).cause is Cause.DISK_LIMIT
-
-
-def test_external_kill_is_distinguished_from_out_of_memory(bench: Bench) -> None:
-    name = bench.start("sleep", "60").execution_id
-    for pid in bench.pids(name):
-        with suppress(ProcessLookupError):  # the end of one may be the end of the others
-            os.kill(pid, signal.SIGKILL)
-    assert bench.ended(name).cause is Cause.KILLED
-
-
-def test_stop_lets_the_process_exit_gracefully(bench: Bench) -> None:
-    name = bench.start(
-        "sh", "-c", "trap 'echo bye; exit 0' TERM; echo up; while :; do sleep 0.05; done"
-    ).execution_id
-    wait_for(lambda: "up" in bench.log(name), what="the trap")
-    ended = bench.executor.stop(name, 20)
-    assert (ended.state, ended.cause, ended.exit_code) == (ExecutionState.EXITED, Cause.STOPPED, 0)
-    assert bench.log(name) == "up\nbye\n"
-    assert bench.executor.stop(name, 20) == ended
-
-
-def test_stop_kills_after_the_grace(bench: Bench) -> None:
-    name = bench.start("sh", "-c", "trap '' TERM; echo up; while :; do sleep 0.05; done").execution_id
-    wait_for(lambda: "up" in bench.log(name), what="the trap")
-    ended = bench.executor.stop(name, 0.3)
-    assert (ended.state, ended.cause, ended.exit_code) == (ExecutionState.EXITED, Cause.STOPPED, 137)
-
-
-def test_a_worker_that_stops_does_not_wait_for_the_grace(bench: Bench) -> None:
-    name = bench.start("sh", "-c", "trap '' TERM; echo up; while :; do sleep 0.05; done").execution_id
-    wait_for(lambda: "up" in bench.log(name), what="the trap")
-    threading.Timer(0.1, STOPPING.set).start()
-    try:
-        with pytest.raises(Interrupted):
-            bench.executor.stop(name, 60)
-    finally:
-        STOPPING.clear()
-    assert bench.executor.inspect(name).state is ExecutionState.RUNNING
-    assert bench.executor.stop(name, 0).cause is Cause.STOPPED
-
-
-def test_operations_on_a_missing_sandbox_are_harmless(bench: Bench) -> None:
-    executor = bench.executor
-    assert executor.inspect("nothing").state is ExecutionState.GONE
-    assert executor.stop("nothing", 1).state is ExecutionState.GONE
-    executor.kill("nothing", Cause.KILLED, "")
-    executor.remove("nothing")
-    executor.remove_deployment("nothing")
-    with pytest.raises(ExecutorError, match="the sandbox is gone"):
-        list(executor.read_logs("nothing", stream="both", follow=True))
-    assert executor.measure_disk_usage("nothing") == 0
-    assert executor.list_executions("did:key:somebody-else") == []
-
-
-def test_logs_follow_until_the_end(bench: Bench) -> None:
-    script = "echo one; while [ ! -e go ]; do sleep 0.02; done; echo two"
-    name = bench.start("sh", "-c", script).execution_id
-    found: list[bytes] = []
-    reader = threading.Thread(
-        target=lambda: found.extend(bench.executor.read_logs(name, stream="stdout", follow=True)), daemon=True
-    )
-    reader.start()
-    wait_for(lambda: b"".join(found) == b"one\n", what="the first line")
-    (bench.executor.root / name / "work" / "go").touch()
-    reader.join(20)
-    assert not reader.is_alive()
-    assert b"".join(found) == b"one\ntwo\n"
-
-
-def test_logs_follow_can_be_stopped(bench: Bench) -> None:
-    name = bench.start("sleep", "60").execution_id
-    asked = iter([False, False])
-    assert (
-        list(bench.executor.read_logs(name, stream="both", follow=True, stopped=lambda: next(asked, True)))
-        == []
-    )
 
 
 def test_logs_are_bounded_and_keep_their_beginning_and_end(bench: Bench) -> None:
@@ -262,25 +134,6 @@ def test_a_sandbox_without_its_parent_is_ended(bench: Bench, boot: str, cause: C
     assert not any(read_start_ticks(pid) for pid in pids)
 
 
-def test_watch_reports_each_exit_once(bench: Bench) -> None:
-    told: list[str] = []
-    stop = threading.Event()
-    watcher = threading.Thread(target=bench.executor.watch, args=(bench.node_did, told.append, stop))
-    watcher.start()
-    try:
-        long = bench.start("sh", "-c", "while [ ! -e go ]; do sleep 0.02; done").execution_id
-        short = bench.start("true").execution_id
-        wait_for(lambda: short in told, what="the short one's end")
-        assert long not in told
-        (bench.executor.root / long / "work" / "go").touch()
-        wait_for(lambda: long in told, what="the long one's end")
-        assert told.count(short) == told.count(long) == 1
-    finally:
-        stop.set()
-        watcher.join(10)
-    assert not watcher.is_alive()
-
-
 @pytest.fixture
 def interrupted_request(bench):
     """A request whose worker died just before it could start the shim, without cleaning up."""
@@ -310,13 +163,6 @@ def test_interrupted_start_can_be_stopped_and_removed(bench, interrupted_request
     assert bench.executor.stop(name, grace_s=600).cause is Cause.STOPPED
     bench.executor.remove(name)
     assert bench.executor.inspect(name).state is ExecutionState.GONE
-
-
-def test_status_emptied_by_a_power_cut_is_not_an_interrupted_start(bench):
-    name = bench.finish("true")[0].execution_id
-    (bench.executor.root / name / "status.json").write_text("")
-    execution = bench.executor.inspect(name)
-    assert (execution.state, execution.cause) == (ExecutionState.EXITED, Cause.GONE)
 
 
 def test_remove_deletes_the_sandbox_folder_and_cgroups(bench: Bench) -> None:

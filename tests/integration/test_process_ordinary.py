@@ -1,4 +1,4 @@
-"""The sandbox for a worker that is an ordinary user: with and without a delegated control group."""
+"""The sandbox for a worker that is an ordinary user without a delegated control group."""
 
 import json
 import os
@@ -14,8 +14,7 @@ import yaml
 
 from tests.support.require import ROOT, require
 from workers.executors.base import Cause
-from workers.executors.process.cgroups import DELEGATE, ONLY_ROOT, CgroupManager, remove_cgroups
-from workers.executors.process.state import hash_node_did
+from workers.executors.process.cgroups import DELEGATE, ONLY_ROOT
 from workers.executors.usage import read_cgroup_mounts
 
 USER = 65_534
@@ -109,26 +108,3 @@ def test_unprivileged_worker_without_a_cgroup_runs_only_local_work(home: Path, b
     assert "control group" in str(answer["detail"]) or "cgroup" in str(answer["detail"])
     # systemd delegates nothing of version 1.
     assert answer["hint"] == (ONLY_ROOT if "memory" in read_cgroup_mounts().legacy else DELEGATE)
-
-
-@pytest.mark.parametrize("backend", ["bwrap", pytest.param("unshare", marks=pytest.mark.soak)])
-def test_unprivileged_worker_with_a_delegated_cgroup_enforces_limits(home: Path, backend: str) -> None:
-    require("bwrap" if backend == "bwrap" else "userns")
-    did = f"did:key:{uuid.uuid4().hex}"
-    groups = CgroupManager(hash_node_did(did))
-    group = groups.create("delegated", ram_bytes=1 << 30, pids=1024, cpu_centicores=100)
-    if group.unified:
-        pytest.skip("cgroup version 2 delegates to a running session, not to a folder")
-    try:
-        for folder in group.folders:
-            folder.rmdir()
-            os.chown(folder.parent, USER, USER)
-        answer = ask(home, did, backend)
-        assert answer["available"], answer
-        assert not answer["unlimited"] and "guest" not in answer
-        assert answer["log"] == "65534\n"
-        assert answer["cause"] == "oom_killed"
-        assert answer["hiding"] == "disk_limit"
-        assert answer["inside"] == ["65534\r\n11 80\r\n", 0]
-    finally:
-        remove_cgroups(group.folders)

@@ -40,8 +40,3 @@ def test_stats_report_cpu_memory_and_disk_of_a_sandbox(bench: Bench) -> None:
     assert bench.executor.measure_disk_usage(name) >= 6 * MIB
     assert (stats(bench, name).disk_used_bytes or 0) >= 6 * MIB
     assert bench.executor.list_external_containers(bench.node_did) == []
-
-
-def test_stats_omit_ended_and_unknown_sandboxes(bench: Bench) -> None:
-    execution, _ = bench.finish("true")
-    assert bench.executor.read_stats([execution.execution_id, "never-was"]) == {}

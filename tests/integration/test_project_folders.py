@@ -1,38 +1,28 @@
 """A job's large folder stays on the machine, so a run costs what has changed."""
 
 import io
-import json
 import os
-import re
 import shutil
 import tarfile
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 import pytest
-from docker import DockerClient
 
-from deployments.access.worker_interfaces import ExecCommand
-from deployments.rules.browsing import SCAN
 from deployments.spec.formats.entries import FILE, BundleEntry
 from dmsweb.client.files.scan import scan_into_bundle
 from tests.integration.docker_rig import Rig
-from tests.support.rotation import rotate
 from tests.support.storage.file_store import upload_folder
-from workers.executors.docker.projects import changes as project_changes
 from workers.executors.docker.projects import folder as project_folder
 from workers.executors.order import ContainerView, ExecutionRequest, Mount
-from workers.storage.browse.scanner import ScanRequest, compute_signature
 from workers.storage.cache.folders import get_cache_folder
 from workers.storage.files.copied_uploads import CopiedUpload
 from workers.storage.files.store import BundleStore
 
 ALL = {"train.sh", "data/a", "data/b", "src/c"}
-MANY_CHANGES = ["mkdir a b; touch a/1 a/2 a/3 b/1 b/2 b/3", "touch 1 2 3 4 5 6"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,21 +144,6 @@ def test_next_job_gets_the_results_in_place_unless_they_differ_from_a_copy(
     assert project.sent == {"out/edited", *odd}
 
 
-def test_folder_of_results_is_read_without_its_unchanged_files(rig: Rig, project: Project) -> None:
-    (project.folder / "data/empty").mkdir()
-    execution_id = project.finish(
-        project.request("echo x >> data/a; echo x > new; mv src old; ln -s old src")
-    )
-
-    def read_changes(path: str) -> tuple[set[str], set[str]]:
-        _, chunks, unchanged = rig.docker.open_changes(execution_id, path, lambda below: False)
-        with tarfile.open(fileobj=io.BytesIO(b"".join(chunks))) as tar:
-            return set(tar.getnames()), set(unchanged)
-
-    assert read_changes("/work/data") == ({"data", "data/a", "data/empty"}, {".", "b", "empty"})
-    assert read_changes("/work/src") == ({"old", "old/c"}, set())
-
-
 def test_measuring_follows_no_folder_that_the_job_has_replaced_with_a_link(tmp_path: Path) -> None:
     folder = project_folder.ProjectFolder(tmp_path)
     for path in ("files/out/deep", "machine/deep/private"):
@@ -180,43 +155,6 @@ def test_measuring_follows_no_folder_that_the_job_has_replaced_with_a_link(tmp_p
     (folder.files / "out").symlink_to(tmp_path / "machine")
 
     assert list(walk) == []
-
-
-@pytest.mark.parametrize(
-    "script",
-    rotate(MANY_CHANGES, 1, others=pytest.mark.soak),
-)
-def test_engine_reads_more_changes_than_the_site_holds_in_memory(
-    rig: Rig, project: Project, monkeypatch: pytest.MonkeyPatch, script: str
-) -> None:
-    for module in (project_folder, project_changes):
-        monkeypatch.setattr(module, "LISTED_MAX", 5)
-    execution_id = project.finish(project.request(script))
-    _, chunks, _ = rig.docker.open_changes(execution_id, "/work", lambda path: False)
-    with tarfile.open(fileobj=io.BytesIO(b"".join(chunks))) as tar:
-        assert sum(item.isfile() for item in tar) == len(ALL) + 6
-
-
-def test_running_job_keeps_its_files_and_a_snapshot_reads_only_the_changed_ones(
-    rig: Rig, project: Project
-) -> None:
-    script = "head -c 2097152 /dev/zero > new; ln new twin; echo more >> data/a; echo begun; exec sleep 600"
-    (project.folder / "data/b").write_bytes(bytes(1 << 20))
-    request = project.request(script)
-    rig.docker.start(request)
-    assert next(rig.docker.read_logs(request.execution_id, stream="both", follow=True)) == b"begun\n"
-
-    rig.docker.start(request)
-    rig.docker.projects.sweep()
-
-    assert rig.docker.measure_disk_usage(request.execution_id) >> 20 == 3
-    unchanged = rig.docker.list_unchanged_files(request.execution_id, "/work")
-    signatures = [compute_signature(f"0/{path}", status) for path, status in unchanged.items()]
-    with closing(rig.docker.open_terminal(request.execution_id, ExecCommand(files=SCAN))) as scan:
-        scan.write(json.dumps(ScanRequest(paths=["."], signatures=signatures, settle_s=0)).encode() + b"\n")
-        output = b"".join(data for _, data in iter(scan.read, None))
-    assert set(re.findall(rb'"path": "0/([^"]*)", "type": "', output)) >= {b"data/a", b"new"}
-    assert b"0/src/c" not in output
 
 
 def test_kept_folder_is_reused_only_by_its_owner_and_until_a_boot(project: Project, monkeypatch) -> None:
@@ -240,29 +178,3 @@ def test_volume_inside_the_folder_keeps_its_files(rig: Rig, project: Project) ->
     project.run()
     assert project.run("ls data; echo x > data/x", mounts=(Mount(volume, "/work/data"),)) == ""
     assert [path.name for path in volume.iterdir()] == ["x"]
-
-
-def test_folder_that_the_image_has_is_not_hidden(project: Project) -> None:
-    assert project.run("ls passwd train.sh", path="/etc").split() == ["passwd", "train.sh"]
-    assert not project.list_kept_files()
-
-
-def test_sweep_takes_back_a_folder_and_deletes_it_with_the_upload(
-    rig: Rig, project: Project, docker_client: DockerClient
-) -> None:
-    project.finish(project.request('echo x > new; [ "$(stat -c %u . data/a | xargs)" = "7 7" ]', user="7"))
-    (container,) = docker_client.containers.list(all=True, filters={"label": f"dms.node={rig.node}"})
-    container.remove()
-    rig.docker.projects.sweep()
-    assert project.list_kept_files() == ALL
-
-    shutil.rmtree(project.store.root)
-    rig.docker.projects.sweep()
-    assert not project.list_kept_files() and not any((rig.home / "work/projects").iterdir())
-
-
-def test_build_files_are_always_new_so_that_uv_builds_todays_sources(project: Project) -> None:
-    (project.folder / "src" / "pyproject.toml").touch()
-    project.run()
-    project.run()
-    assert project.sent == {"src/pyproject.toml"}

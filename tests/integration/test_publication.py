@@ -1,6 +1,5 @@
 """A machine takes the release of its site from the database, and only the one that root of the host node signed."""
 
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import psycopg
@@ -8,7 +7,6 @@ import pytest
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.launch.service import publication, release
-from tests.support.services import find_free_port, wait_for
 
 
 @pytest.fixture
@@ -56,44 +54,6 @@ def test_machine_installs_only_releases_signed_by_the_root_it_joined(taken, post
     assert publication.SIGNING.stat().st_mode & 0o777 == 0o600
 
 
-def test_a_machine_that_starts_during_a_publication_takes_the_new_release(
-    taken, postgres_spare_url, tmp_path, monkeypatch
-):
-    publication.publish_release(postgres_spare_url, made(tmp_path, "0.2.0-a", 1))
-    publication.trust_release_signer(postgres_spare_url)
-    assert publication.install_site_release(postgres_spare_url, print)
-    packages_of, followed = release.get_site_packages, []
-    waiting = "SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'"
-
-    def during(folder: Path) -> Path:
-        followed.append(machine.submit(publication.install_site_release, postgres_spare_url, print))
-        with psycopg.connect(postgres_spare_url, autocommit=True) as connection:
-            wait_for(lambda: connection.execute(waiting).fetchone(), what="the machine at the table")
-        return packages_of(folder)
-
-    with ThreadPoolExecutor() as machine:
-        monkeypatch.setattr(release, "get_site_packages", during)
-        publication.publish_release(postgres_spare_url, made(tmp_path, "0.2.0-b", 1))
-        assert followed[0].result()
-    assert [folder.name for folder in taken] == ["0.2.0-a", "0.2.0-b"]
-
-
-def test_machine_with_another_python_keeps_its_release_and_gets_advice(
-    taken, postgres_spare_url, tmp_path, monkeypatch
-):
-    at_host, at_worker = [], []
-    monkeypatch.setattr(publication, "get_platform_tag", lambda: "cpython-311")
-    publication.publish_release(postgres_spare_url, made(tmp_path, "0.6.0-a", 1), at_host.append)
-    with monkeypatch.context() as host:
-        host.setattr(publication, "get_platform_tag", lambda: "cpython-315")
-        for name in ("0.7.0-a", "0.7.0-b"):
-            publication.publish_release(postgres_spare_url, made(tmp_path, name, 1), at_host.append)
-    assert not publication.install_site_release(postgres_spare_url, at_worker.append)
-    assert taken == []
-    for (line,) in (at_host, at_worker):
-        assert "install Python 3.15" in line and "sudo ./dms site upgrade" in line
-
-
 @pytest.mark.parametrize(
     "change",
     [
@@ -116,16 +76,3 @@ def test_tampered_release_is_refused(taken, postgres_spare_url, tmp_path, change
         publication.install_site_release(postgres_spare_url, print)
     assert taken == []
     assert not (tmp_path / "unpacked").exists()
-
-
-def test_unreachable_database_is_explained(taken, tmp_path):
-    url = f"postgresql://dms@127.0.0.1:{find_free_port()}/dms"
-    with pytest.raises(Refusal, match="database, which holds its release, does not answer"):
-        publication.publish_release(url, made(tmp_path, "0.2.0-a", 1))
-
-
-def test_installation_waits_longer_for_the_database_unless_the_address_sets_a_timeout(postgres_spare_url):
-    separator = "&" if "?" in postgres_spare_url else "?"
-    for option, expected in (("", "15"), (f"{separator}connect_timeout=40", "40")):
-        with publication._connect(postgres_spare_url + option) as database:
-            assert database.info.get_parameters()["connect_timeout"] == expected

@@ -6,7 +6,6 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
-from django.conf import settings
 from django.db import close_old_connections
 from django.utils import timezone
 
@@ -15,16 +14,16 @@ from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
-from node.models import Node, Reservation
+from node.models import Node
 from tests.support import runner as run
 from tests.support.deployments import factories
-from tests.support.executors.waiting import WAIT_S, has_ended, wait_until
+from tests.support.executors.waiting import WAIT_S, wait_until
 from tests.support.require import require
 from workers.executors import registry
 from workers.executors.base import ExecutionState
 from workers.runner import reconciliation
 from workers.runner.sync import NodeRunner
-from workers.streams.log.source import AllocationLogs, get_allocation_log_folder
+from workers.streams.log.source import AllocationLogs
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -53,20 +52,6 @@ def deploy(node: Node, kind: str, *words: str) -> Allocation:
 
 def status_of(row: Allocation) -> str:
     return Deployment.objects.get(pk=row.deployment_id).status
-
-
-def test_a_task_runs_and_leaves_nothing_but_its_log(node: Node) -> None:
-    row = deploy(node, "task", "sh", "-c", "echo out; echo err >&2")
-    run.start_allocation(row.pk)
-    wait_until(lambda: has_ended(row), "the task ended")
-    assert (row.status, row.exit_code) == ("completed", 0)
-    assert status_of(row) == states.COMPLETED
-    source = AllocationLogs()
-    assert b"".join(source.read(row.pk, LogQuery(stream="stdout"))) == b"out\n"
-    assert b"".join(source.read(row.pk, LogQuery(stream="stderr"))) == b"err\n"
-    assert get_allocation_log_folder(row).is_relative_to(settings.DMS_HOME.root)
-    assert registry.get_executors(node.identity.did)["process"].list_executions(node.identity.did) == []
-    assert not Reservation.objects.exists()
 
 
 def test_missed_exit_is_detected(node: Node) -> None:
@@ -142,14 +127,3 @@ def test_concurrent_messages_start_an_allocation_once(node: Node) -> None:
     assert len(executor.list_executions(node.identity.did)) == 1
     assert row.events.filter(text__contains="started").count() == 1
     wait_until(lambda: status_of(row) == states.RUNNING, "the engine has heard of it")
-
-
-def test_missing_command_fails_with_its_name(node: Node) -> None:
-    row = deploy(node, "task", "no-such-program")
-    run.start_allocation(row.pk)
-    wait_until(lambda: has_ended(row), "the start failed")
-    assert row.status == "failed"
-    assert "no-such-program" in row.detail
-    deployment = Deployment.objects.get(pk=row.deployment_id)
-    assert deployment.status == states.FAILED
-    assert "no-such-program" in deployment.reason

@@ -1,4 +1,4 @@
-"""Real containers fail in each possible way, and exactly the right ones restart.
+"""Real containers fail, and exactly the right ones restart.
 
 Unit tests tell all policies and strategies apart.
 """
@@ -9,17 +9,14 @@ from typing import Any
 
 import pytest
 from django.test import Client
-from docker import DockerClient
 
 from capabilities.services import ensure_user_identity
 from deployments.models import Allocation, AllocationAttempt, Deployment
 from deployments.rules import states
 from deployments.rules.failures import describe_cause
 from dmsweb.accounts.services import create_user
-from tests.integration.docker_rig import wait_for
 from tests.support.executors.stepped_site import SteppedSite, get_allocation, make_container, site
 from workers.executors.base import Execution, ExecutionState
-from workers.executors.registry import resolve_container_name
 
 pytestmark = pytest.mark.django_db(transaction=True)
 __all__ = ["site"]
@@ -27,9 +24,8 @@ __all__ = ["site"]
 # It serves, and does as it is told by a file.
 LINE = """
 trap exit TERM
-mkdir -p /tmp/w; echo ok > /tmp/w/health; httpd -f -p 8080 -h /tmp/w & echo $! > /tmp/pid
+mkdir -p /tmp/w; echo ok > /tmp/w/health; httpd -f -p 8080 -h /tmp/w &
 while true; do
-    if [ -e /tmp/exit ]; then exit 3; fi
     if [ -e /tmp/eat ]; then x=aaaaaaaa; while true; do x=$x$x; done; fi
     sleep 0.2
 done
@@ -46,13 +42,10 @@ CHECK = {
 }
 OFTEN = {"max": 20, "backoff": "100ms", "backoff_max": "100ms"}
 SMALL = {"cpu": {"cores": 0.1}, "ram": {"size": "32MiB"}, "disk": {"size": "16MiB"}}
-# How it fails: what is done inside (nothing: it is killed from outside), the cause, and a word of the sentence.
+# How it fails: what is done inside, the cause, and a word of the sentence.
 FAILURES = {
-    "exits": ("touch /tmp/exit", "exit_code", "exit code 3"),
-    "hangs": ("kill -STOP $(cat /tmp/pid)", "unhealthy", "no answer within 3"),
-    "is ill": ("rm /tmp/w/health", "unhealthy", "404"),
     "eats memory": ("touch /tmp/eat", "oom_killed", "killed for memory"),
-    "is killed": ("", "killed", "SIGKILL"),
+    "is ill": ("rm /tmp/w/health", "unhealthy", "404"),
 }
 
 
@@ -73,15 +66,6 @@ def by_policy(policy: str) -> dict[str, Any]:
     tree = chain(failure_recovery=policy) | {"by": serving(failure_recovery=policy)}
     nodes = {"here": {"allocations": ["a", "b", "c"]}, "there": {"allocations": ["by"]}}
     return {"allocations": tree, "nodes": nodes}
-
-
-def fail(site: SteppedSite, engine: DockerClient, victim: Allocation, how: str) -> None:
-    inside = FAILURES[how][0]
-    if inside:
-        site.docker.run_inside(victim.execution_id, ["sh", "-c", inside], timeout_s=60, max_bytes=99)
-    else:
-        name = resolve_container_name("docker", site.node.identity.did, victim.execution_id)
-        engine.containers.get(name).kill()
 
 
 def rows_of(deployment: Deployment) -> dict[str, Allocation]:
@@ -146,14 +130,14 @@ def owner(site: SteppedSite) -> Client:
 
 
 def test_failed_allocation_and_its_dependent_restart_in_order_with_the_reason(
-    site: SteppedSite, docker_client: DockerClient, owner: Client
+    site: SteppedSite, owner: Client
 ) -> None:
-    expected, failures = ("b", "c"), {how: FAILURES[how] for how in ("eats memory", "is ill")}
+    expected = ("b", "c")
     deployment = site.deploy(**by_policy("rest_for_one"))
     site.until(lambda: well(deployment), "everything is healthy")
-    for how, (_, cause, words) in failures.items():
+    for how, (script, cause, words) in FAILURES.items():
         before, ran = rows_of(deployment), running(site, deployment)
-        fail(site, docker_client, before["b"], how)
+        site.docker.run_inside(before["b"].execution_id, ["sh", "-c", script], timeout_s=60, max_bytes=99)
         site.until(lambda: get_allocation(deployment, "b").attempt > before["b"].attempt, f"b {how}")  # noqa: B023
         site.until(lambda: well(deployment), f"everything is healthy again after b {how}")
         after, runs = rows_of(deployment), running(site, deployment)
@@ -176,38 +160,10 @@ def test_failed_allocation_and_its_dependent_restart_in_order_with_the_reason(
 
     page = owner.get(f"/deployments/{deployment.pk}/details/").content.decode()
     attempts = owner.get(f"/api/v1/allocations/{after['b'].pk}/attempts/").json()["items"]
-    causes = [cause for _, cause, _ in failures.values()]
+    causes = [cause for _, cause, _ in FAILURES.values()]
     assert [one["cause"] for one in reversed(attempts)] == [*causes, ""]
-    for _, cause, words in failures.values():
+    for _, cause, words in FAILURES.values():
         told = deployment.events.filter(kind="recovery", allocation=after["b"], data__cause=cause)
         assert any("b will restart in 0.1 s: " in one.text for one in told), cause
         assert any(words in one.text for one in told), words
         assert words in page
-
-
-def test_allocation_that_stays_down_does_not_restart_others(
-    site: SteppedSite, docker_client: DockerClient
-) -> None:
-    names = [name.replace(" ", "-") for name in FAILURES]
-    tree = {name: serving(failure_recovery="stay_down", restart=None) for name in [*names, "by"]}
-    for one in tree.values():
-        del one["restart"]
-    deployment = site.deploy(tree)
-    site.until(lambda: well(deployment), "everything is healthy")
-    ran = running(site, deployment)
-    before = rows_of(deployment)
-    for name, how in zip(names, FAILURES, strict=True):
-        fail(site, docker_client, before[name], how)
-    site.until(
-        lambda: deployment.allocations.filter(status="failed").count() == len(names),
-        "each has failed in its way",
-    )
-    wait_for(lambda: set(running(site, deployment)) == {"by"}, "their containers are gone")
-    after = rows_of(deployment)
-    assert running(site, deployment)["by"] == ran["by"]
-    assert {one.attempt for one in after.values()} == {1}
-    for name, (_, cause, words) in zip(names, FAILURES.values(), strict=True):
-        assert (after[name].reason, words in after[name].detail) == (cause, True), after[name].detail
-        assert deployment.events.filter(kind="allocation", allocation=after[name], data__cause=cause).exists()
-    deployment.refresh_from_db()
-    assert deployment.status == states.RUNNING

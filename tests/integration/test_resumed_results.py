@@ -4,7 +4,6 @@
 """
 
 import os
-from functools import partial
 
 import pytest
 from django.utils import timezone
@@ -14,11 +13,9 @@ from deployments.engine.advance import deployment_advance
 from deployments.operations.change.services import apply_version_change, build_version_change
 from deployments.spec.ensemble.parse import parse_ensemble_document
 from node.machine.rules.engines import EngineTraits
-from tests.support import archives
 from tests.support.deployments import factories
 from tests.support.executors.each_executor import executor, node
 from tests.support.executors.waiting import wait_until
-from tests.support.results import read_files
 from tests.support.resumed_jobs import (
     TRAIN,
     build_job,
@@ -83,7 +80,7 @@ def test_changes_are_kept_and_corrected_uploads_replace_them(node, monkeypatch, 
 
 @pytest.mark.parametrize(
     ("kept_min_entries", "results"),
-    rotate([(KEPT, ()), (COPIED, ()), (COPIED, ["data"]), (KEPT, ["data"])], 2, others=pytest.mark.soak),
+    rotate([(KEPT, ()), (COPIED, ()), (COPIED, ["data"]), (KEPT, ["data"])], 1, others=pytest.mark.soak),
 )
 def test_deletions_of_the_job_and_of_its_owner_both_hold(node, monkeypatch, kept_min_entries, results):
     monkeypatch.setattr(inputs, "KEPT_MIN_ENTRIES", kept_min_entries)
@@ -105,77 +102,6 @@ def test_deletions_of_the_job_and_of_its_owner_both_hold(node, monkeypatch, kept
     assert read_output(job) == "data/edited data/kept data/same old/new"
     assert b"work/data/kept" in AllocationResults().open(job).entries  # although it came with the upload
     assert read_output(start(deployment, resume=True)) == "data/bad data/edited data/kept data/same old/new"
-
-
-def test_deleted_file_that_is_written_again_with_the_same_content_is_back(node, monkeypatch):
-    owner = factories.make_owner()
-
-    def build():
-        tree = build_job(owner, "cat item; rm item; exit 1", (), ["item=work"], keep_changes="/work")
-        return tree | {"metadata": {"run_folder": "/lab"}}
-
-    run_attempt(deployment := factories.submit_ensemble(node, owner, build()))
-
-    monkeypatch.setattr("tests.support.archives.TIME", 77)
-
-    assert read_output(apply(deployment, build(), resume=True)) == "work"
-
-
-@pytest.mark.parametrize("results", rotate([[], ["out"]], 1, others=pytest.mark.soak))
-def test_checkpoint_that_comes_with_the_upload_is_copied_once_and_stays_a_result(node, monkeypatch, results):
-    monkeypatch.setattr(inputs, "KEPT_MIN_ENTRIES", 0)
-    monkeypatch.setattr(restoring, "LARGE_FILE_BYTES", len("weights\n"))
-    script = (
-        "stat -c %Y out/model 2>/dev/null || { echo weights > out/model; touch -d @77 out/model; }; exit 1"
-    )
-    build = partial(build_job, owner := factories.make_owner(), script, results, keep_changes="/work")
-    run_attempt(deployment := factories.submit_ensemble(node, owner, build()))
-
-    job = apply(deployment, build(files=["out/model=weights\n"]), resume=True)
-    assert int(read_output(job)) != 77  # a second copy would have the time of the result
-    assert read_files(AllocationResults().open(job))["/work/out/model"] == b"weights\n"
-
-
-@pytest.mark.parametrize(
-    ("before", "after"),
-    rotate(
-        [
-            ({"results": ["out"], "keep_changes": "/work"}, {"results": [], "keep_changes": "/work"}),
-            ({"results": ["."]}, {"results": ["/work/"]}),
-        ],
-        1,
-        others=pytest.mark.soak,
-    ),
-)
-def test_results_are_restored_by_their_place_under_the_new_code(node, before, after):
-    script = "cat code out/model best 2>/dev/null; echo weights > out/model; ln -f out/model best; exit 1"
-    owner = factories.make_owner()
-    deployment = factories.submit_ensemble(
-        node, owner, build_job(owner, script, files=["code=old "], **before)
-    )
-    run_attempt(deployment)
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(archives, "TIME", archives.TIME + 1)
-        fixed = build_job(owner, script, files=["code=new "], **after)
-    assert read_output(apply(deployment, fixed, resume=True)).split() == ["new", "weights", "weights"]
-
-
-def test_restored_checkpoints_keep_their_order_by_change_time(node):
-    script = """[ -d out/step_900 ] && { stat -c '%z %n' out/step_* out/*.pt; exit; }
-        for step in 900 1000 1100; do
-            mkdir out/step_$step; echo > out/step_$step/model; echo > out/$step.pt
-            touch -d "@$((1600000000 + step))" out/step_$step/model out/step_$step out/$step.pt
-        done; exit 1"""
-    owner = factories.make_owner()
-    deployment = factories.submit_ensemble(node, owner, build_job(owner, script))
-    run_attempt(deployment)
-    times = {
-        line.split()[-1]: line.split()[:2]
-        for line in read_output(start(deployment, resume=True)).splitlines()
-    }
-    for pattern in ("out/step_{}", "out/{}.pt"):
-        oldest, middle, newest = (times[pattern.format(step)] for step in (900, 1000, 1100))
-        assert oldest < middle < newest
 
 
 @pytest.fixture

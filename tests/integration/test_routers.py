@@ -13,7 +13,6 @@ from deployments.access.subnet.rules.wire import (
     AddressForward,
     AddressShare,
     Endpoint,
-    Name,
     NetworkMember,
     Segment,
     Way,
@@ -30,8 +29,6 @@ from tests.support.routers import (
     is_echoed,
     list_reachable,
 )
-from tests.support.services import wait_for
-from workers.network.router.keys import PORTS_VARIABLE
 
 # WireGuard alone needs 15 s to give up a dead session.
 RECOVERY_S = 14
@@ -99,41 +96,11 @@ def test_internal_names_resolve_to_other_machines_and_public_names_as_before(rig
     assert rig.cache.lookup(INTERNET_NAME) == {INTERNET}
 
 
-def test_dns_name_follows_the_plan_and_does_not_shadow_longer_names(rig):
-    copies = [Name(name="example", address=guest.address) for guest in (rig.web, rig.cache)]
-    rig.mesh.names += copies
-    rig.mesh.apply()
-    assert rig.web.lookup("example") == {str(rig.web.address), str(rig.cache.address)}
-    assert rig.web.lookup(INTERNET_NAME) == {INTERNET}
-    del rig.mesh.names[-2:]
-    rig.mesh.apply()
-    assert rig.web.lookup("example") == set()
-
-
 def test_a_container_knows_and_reaches_only_its_own_segments(rig):
     assert rig.api.run("wget", "-qO-", "http://db:8080/") == "db\n"
     assert rig.api.lookup("cache") == {str(rig.cache.address)}
     assert (rig.web.lookup("db"), rig.db.lookup("cache.internal")) == (set(), set())
     assert [IPv4Address(one) in IPv4Network(SUBNETS["back"]) for one in rig.db.lookup("api")] == [True]
-
-
-def test_router_report_has_the_observed_address_of_a_member_behind_nat(rig):
-    rig.mesh.apply()
-    public, hidden = rig.mesh.sides
-    (link,) = public.report.links
-    assert (link.to, link.way, str(link.seen_at.host)) == (hidden.id, Way.DIRECT, hidden.machine.plan.address)
-    assert 0 < link.round_trip_ms < 1_000
-
-
-def test_an_unchanged_plan_runs_nothing_in_the_router(rig):
-    side = rig.mesh.sides[0]
-    rig.mesh.linked()
-    rig.mesh.apply()
-    events = side.machine.client.events(decode=True, filters={"type": "container"})
-    rig.mesh.apply_at(side, rig.mesh.plan())
-    rig.web.run("true")
-    assert next(events)["Actor"]["ID"] == rig.web.container.id
-    events.close()
 
 
 def test_the_private_key_is_in_one_private_file_and_unknown_to_the_engine(rig):
@@ -154,16 +121,6 @@ def test_old_address_forwards_to_its_holder_from_both_machines(rig):
     rig.mesh.extra = {}
     rig.mesh.apply()
     assert fetch_word(rig.web.inside, old, 1) == ""
-
-
-def test_host_machine_reaches_the_network_only_if_the_plan_includes_it(rig):
-    side = rig.mesh.sides[0]
-    assert fetch_word(side.machine.inside, rig.cache.address, 1) == ""
-    side.host = True
-    rig.mesh.apply()
-    assert fetch_word(side.machine.inside, rig.cache.address) == "cache"
-    assert rig.cache.arrivals[-1].sender == str(side.shares[""].router)
-    side.host = False
 
 
 def test_an_endpoint_that_another_site_names_gets_only_handshakes(rig):
@@ -293,43 +250,12 @@ def test_large_packets_cross_a_low_mtu_path_without_icmp(rig):
         hub.run("nft", "delete table ip narrow")
 
 
-def test_router_takes_a_free_port_of_the_range_or_reports_that_none_is_free(rig, tmp_path, monkeypatch):
-    machine = rig.world.machines[0]
-    with machine.inside.serving("other", 15_000), create_mesh([machine], tmp_path, OTHER_SUBNETS) as network:
-        (side,) = network.sides
-        monkeypatch.setenv(PORTS_VARIABLE, "15000")
-        report = side.routers.apply(network.id, side.id, network.plan(), side.bridges, side.hosts)
-        assert (report.public_key, PORTS_VARIABLE in report.problem) == (None, True)
-        monkeypatch.setenv(PORTS_VARIABLE, "15000-15001")
-        assert network.apply_at(side, network.plan()).endpoints[0].port == 15_001
-
-
-def test_router_restarts_its_programs_without_the_node(rig):
-    command = ["busybox", "sh", "-c", "kill -9 $(pidof wireguard-go dnsmasq)"]
-    assert rig.mesh.router(rig.mesh.sides[1]).exec_run(command).exit_code == 0
-    wait_for(rig.is_linked, timeout_s=RECOVERY_S)
-    assert rig.cache.lookup("web") == {str(rig.web.address)}
-
-
 def test_killed_router_comes_back_with_its_key_and_port(rig):
     side = rig.mesh.sides[0]
     known = side.report.public_key, side.report.endpoints
     rig.mesh.router(side).kill()
     assert rig.mesh.until(rig.is_linked) < RECOVERY_S
     assert (side.report.public_key, side.report.endpoints) == known
-
-
-def test_router_stays_while_the_name_of_its_machine_does_not_resolve(rig):
-    side = rig.mesh.sides[0]
-    before = rig.mesh.router(side).id
-    with side.machine.inside.entered():
-        report = side.routers.apply(rig.mesh.id, side.id, rig.mesh.plan(), side.bridges, ())
-    assert (report.endpoints, rig.mesh.router(side).id, rig.is_linked()) == ((), before, True)
-
-
-def test_link_recovers_after_an_address_change(rig):
-    rig.world.readdress(rig.world.machines[0])
-    assert rig.mesh.until(rig.is_linked) < RECOVERY_S
 
 
 def test_removing_the_last_router_leaves_no_containers_networks_or_rules(rig):

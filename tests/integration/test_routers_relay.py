@@ -67,11 +67,3 @@ def test_relay_cannot_read_the_traffic(triangle):
             seen += tap.recv(1 << 16)
     assert first.shares[""].router.packed + relay_address.packed in seen
     assert (b"HTTP" in seen, right.address.packed in seen) == (False, False)
-
-
-def test_relayed_pair_returns_to_the_direct_link_when_it_recovers(triangle):
-    first, _, third = triangle.mesh.sides
-    triangle.world.heal()
-    triangle.mesh.linked(Way.DIRECT)
-    triangle.world.cut(first.machine, third.machine)
-    assert fetch_word(triangle.left.inside, triangle.right.address) == "right"

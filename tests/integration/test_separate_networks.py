@@ -1,44 +1,24 @@
-"""Deployments with several networks on the real engine: who finds whom, updates, fronts, subnets and their end."""
+"""Deployments with several networks on the real engine: who finds whom, and which subnets are allowed."""
 
 from typing import Any
 
 import pytest
 from docker import DockerClient
 
-from deployments.spec.ensemble.workload.model import KEEP
 from deployments.spec.ensemble.workload.networks import IN_NETWORKS
 from tests.integration.docker_rig import Rig
-from tests.support import runner as run
-from tests.support import versions
-from tests.support.executors.stepped_site import site
-from tests.support.executors.take_over import (
-    CHECK,
-    VersionedDeployment,
-    count_answers,
-    image,
-    make_allocation,
-    make_web_service,
-    read_version,
-    shop,
-)
 from workers.executors.base import ExecutorError
 from workers.executors.order import ExecutionRequest
 from workers.network.names import routes
 
-__all__ = ["image", "shop", "site"]
-
 Tree = dict[str, Any]
-FRONT, BACK = {"name": "front"}, {"name": "back", "internal": True}
+FRONT = {"name": "front"}
 # Names that the engine does not know go to the container's own loopback.
 QUIET = {"dns": ["127.0.0.1"], "dns_opt": ["timeout:1", "attempts:1"]}
 
 
 def inside(*networks: Tree, **more: Any) -> Tree:
     return {IN_NETWORKS: list(networks), **QUIET, **more}
-
-
-def proxy(*networks: Tree) -> Tree:
-    return make_allocation(*versions.PROXY, depends_on=["web"], execution=inside(*networks))
 
 
 def chosen(number: int, **more: Any) -> Tree:
@@ -53,31 +33,6 @@ def networks_of(engine: DockerClient, deployment_id: str) -> list[str]:
 
 def sleeper(rig: Rig, *networks: Tree, **changes: Any) -> ExecutionRequest:
     return rig.request("sleep", "600", params=inside(*networks), **changes)
-
-
-@pytest.mark.django_db(transaction=True)
-@pytest.mark.usefixtures("image")
-def test_an_update_loses_no_request_in_either_network_of_a_service(shop: VersionedDeployment):
-    both = {"execution": inside(FRONT, BACK | {"aliases": ["office"]}), "healthcheck": CHECK}
-    others = {"outer": proxy(FRONT), "inner": proxy(BACK)}
-    shop.deploy(web=make_web_service("v1", **both), **others)
-    for name in others:
-        shop.site.until(lambda name=name: read_version(shop.inner(name)) == "v1", "the first answer")
-    with count_answers(shop.inner("outer")) as outer, count_answers(shop.inner("inner")) as inner:
-        shop.apply(web=make_web_service("v2", 1, **both), **others)
-        shop.successor()
-        shop.settled()
-    assert set(outer) == set(inner) == {"v1", "v2"}, (outer, inner)
-    assert shop.resolved("web", by="outer") == {shop.row("web").priv_addr}
-    assert (
-        shop.resolved("office", by="inner") == shop.resolved("web", by="inner") != {shop.row("web").priv_addr}
-    )
-    assert "socket.gaierror:" in shop.resolved("office", by="outer") & shop.resolved("inner", by="outer")
-
-    shop.apply(web=make_web_service("v2", execution=inside(FRONT), healthcheck=CHECK), outer=proxy(FRONT))
-    shop.settled()
-    run.reconcile_executions(shop.site.node)
-    assert networks_of(shop.engine, shop.deployment.pk) == ["front"]
 
 
 def test_subnet_may_not_overlap_the_machine_or_another_deployment(
@@ -100,19 +55,6 @@ def test_subnet_may_not_overlap_the_machine_or_another_deployment(
     assert networks_of(docker_client, rig.deployment) == []
     address = rig.docker.start(sleeper(rig, chosen(244), of_other_site=True)).priv_addr
     assert address == "10.213.244.2"
-
-
-def test_a_kept_container_starts_again_in_networks_that_were_removed(
-    rig: Rig, docker_client: DockerClient
-) -> None:
-    params = inside(BACK, {"name": "default"}, chosen(246, address="10.213.246.9")) | {KEEP: True}
-    script = "echo again >> /runs; wc -l < /runs; grep -c eth /proc/net/dev; grep -c 246.9 /etc/hosts"
-    first = rig.request("sh", "-c", script, params=params)
-    rig.docker.start(first)
-    rig.ended(first.execution_id)
-    rig.docker.remove_deployment(rig.deployment, [first.allocation_id])
-    assert networks_of(docker_client, rig.deployment) == []
-    assert rig.run("sh", "-c", script, params=params, attempt=2)[1].split() == ["2", "3", "1"]
 
 
 @pytest.mark.engines

@@ -1,9 +1,6 @@
 """Commands inside a real container and real sandboxes: bytes, exit codes, windows, signals, and their end."""
 
-import hashlib
-import os
 import threading
-import uuid
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,16 +12,12 @@ from deployments.access.worker_interfaces import ExecCommand, Terminal
 from tests.integration.docker_rig import Rig
 from tests.integration.docker_rig import rig as rig  # noqa: PLC0414 - a fixture
 from tests.integration.process_site import process_bench
-from tests.support import programs
 from tests.support.require import require
-from tests.support.rotation import rotate
 from tests.support.services import wait_for
-from workers.executors.base import ExecutorError
 from workers.executors.process.terminal import ProcessTerminal, parse_sandbox_environment
 from workers.executors.ssh_scripts import build_kill_argv
 
 LIVES = ("sh", "-c", "trap 'exit 0' TERM; while :; do sleep 0.1; done")
-BLOB_BYTES = 4 << 20
 
 
 @dataclass
@@ -35,13 +28,13 @@ class Place:
     processes: Callable[[], str]
 
 
-@pytest.fixture(
-    params=[
-        pytest.param("docker", marks=pytest.mark.engines),
-        "bwrap",
-        pytest.param("unshare", marks=pytest.mark.soak),
-    ]
+SANDBOXES = ["bwrap", pytest.param("unshare", marks=pytest.mark.soak)]
+on_all_engines = pytest.mark.parametrize(
+    "place", [pytest.param("docker", marks=pytest.mark.engines), *SANDBOXES], indirect=True
 )
+
+
+@pytest.fixture(params=["docker", *SANDBOXES])
 def place(request: pytest.FixtureRequest) -> Iterator[Place]:
     if request.param == "docker":
         rig: Rig = request.getfixturevalue("rig")
@@ -96,6 +89,7 @@ def until(terminal: Terminal, text: bytes) -> bytes:
     return held
 
 
+@on_all_engines
 def test_stdout_and_stderr_are_separate_and_the_exit_code_is_returned(place: Place) -> None:
     assert run(place, "sh", "-c", "echo out; echo err >&2; exit 7") == (b"out\n", b"err\n", 7)
     assert run(place, "sh", "-c", "kill -9 $$")[2] == 137
@@ -104,21 +98,7 @@ def test_stdout_and_stderr_are_separate_and_the_exit_code_is_returned(place: Pla
     assert b"no-such-program" in err
 
 
-def test_megabytes_pass_both_ways_unchanged(place: Place) -> None:
-    blob = os.urandom(BLOB_BYTES)
-    terminal = place.open(ExecCommand(argv=("cat",)))
-
-    def feed() -> None:
-        terminal.write(blob)
-        terminal.close_input()
-
-    feeder = threading.Thread(target=feed)
-    feeder.start()
-    out, _, code = finish(terminal)
-    feeder.join()
-    assert (len(out), hashlib.sha256(out).digest(), code) == (BLOB_BYTES, hashlib.sha256(blob).digest(), 0)
-
-
+@on_all_engines
 def test_terminal_has_its_size_from_the_start_and_can_be_resized(place: Place) -> None:
     assert run(place, "stty", "size", tty=True, rows=33, columns=111)[0] == b"33 111\r\n"
     script = 'trap "stty size" WINCH; echo ready; while :; do sleep 0.1; done'
@@ -129,6 +109,7 @@ def test_terminal_has_its_size_from_the_start_and_can_be_resized(place: Place) -
     terminal.close()
 
 
+@on_all_engines
 @pytest.mark.parametrize("tty", [False])
 def test_closing_kills_all_processes_of_the_session(place: Place, tty: bool) -> None:
     script = "trap '' HUP; sleep 1001 & echo here; sleep 1002"
@@ -144,6 +125,7 @@ def test_closing_kills_all_processes_of_the_session(place: Place, tty: bool) -> 
     terminal.close()
 
 
+@pytest.mark.parametrize("place", ["docker"], indirect=True)
 @pytest.mark.parametrize("tty", [True])
 def test_closing_ssh_only_sends_sighup_and_survivors_are_killed_by_their_marker(
     place: Place, tty: bool
@@ -174,53 +156,7 @@ def test_closing_ssh_only_sends_sighup_and_survivors_are_killed_by_their_marker(
     assert sleeping() == {4}
 
 
-@pytest.mark.parametrize("tty", [False])
-def test_ssh_session_of_a_dead_web_process_is_hung_up_from_inside_the_container(rig: Rig, tty: bool) -> None:
-    name = rig.start(*LIVES)
-    line = "n=100; (trap '' HUP; sleep ${n}1) & sleep ${n}2; true"
-    terminal = rig.docker.open_terminal(name, ExecCommand(argv=SshCommand(line).argv, tty=tty))
-
-    def list_processes() -> bytes:
-        return finish(rig.docker.open_terminal(name, ExecCommand(argv=("ps",))))[0]
-
-    wait_for(lambda: list_processes().count(b"sleep 100") == 2, what="both jobs")
-    rig.docker.kill_terminal(name, terminal.handle)
-    wait_for(lambda: b"sleep 1002" not in list_processes(), what="the end of the foreground job")
-    assert b"sleep 1001" in list_processes()
-    terminal.close()
-
-
-@pytest.fixture(scope="module", params=rotate(["bash", "dash", "busybox"], 1, others=pytest.mark.soak))
-def profile_image(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """An image with one shell, its own PATH and HOME, and an /etc/profile that overwrites PATH as Debian's does."""
-    require("docker")
-    require("busybox")
-    folder = tmp_path_factory.mktemp("image")
-    (folder / "profile").write_text("PATH=/first/bin:/usr/local/bin:/bin\n")
-    (folder / ".profile").write_text("PATH=~/bin:$PATH\n")
-    dockerfile = (
-        f"COPY profile .profile /etc/\nRUN ln -sf /usr/bin/{request.param} /bin/sh\n"
-        "ENV PATH=/venv/bin:/usr/bin:/bin HOME=/etc\n"
-    )
-    with programs.build_image(
-        f"dms-test/profile-{uuid.uuid4().hex}:1", folder, dockerfile, request.param
-    ) as tag:
-        yield tag
-
-
-def test_ssh_login_shell_keeps_path_and_home_of_the_image(profile_image: str, rig: Rig) -> None:
-    name = rig.start(*LIVES, params={"image": profile_image})
-    path = "/etc/bin:/first/bin:/venv/bin:/usr/bin:/bin:/usr/local/bin"
-    for tty, user in ((True, "nobody"), (False, "4242")):
-        terminal = rig.docker.open_terminal(name, ExecCommand(argv=SshCommand().argv, tty=tty, user=user))
-        terminal.write(b'echo "<$USER $LANG $PWD $PATH$ENV>"; exit 3\n')
-        out, err, code = finish(terminal)
-        assert f"<{user} C.UTF-8 /etc {path}>" in out.decode()
-        assert (err, code) == (b"", 3)
-
-
-def test_exec_grants_no_more_privileges_than_the_workload_has(place: Place) -> None:
-    """Same identity, same bounds, no new privileges."""
+def test_exec_grants_no_more_privileges_and_leaks_no_descriptors_or_helpers(place: Place) -> None:
     names = "Uid|Gid|NoNewPrivs|CapBnd|CapPrm|CapEff"
     first = run(place, "grep", "-E", names, "/proc/1/status")[0]
     mine = run(place, "grep", "-E", names, "/proc/self/status")[0]
@@ -230,9 +166,6 @@ def test_exec_grants_no_more_privileges_than_the_workload_has(place: Place) -> N
         line for line in first.splitlines() if b"id:" in line
     ]
 
-
-def test_exec_leaks_no_file_descriptors_or_helper_processes(place: Place) -> None:
-    """No descriptor but the three, no process that helped to get in."""
     out = run(place, "sh", "-c", 'for fd in /proc/$$/fd/*; do [ -h "$fd" ] && echo "${fd##*/}"; done')[0]
     assert set(out.split()) <= {b"0", b"1", b"2", b"10", b"255"}  # the last two are a shell's own
     assert b"python" not in run(place, "sh", "-c", "cat /proc/[0-9]*/comm")[0]
@@ -252,22 +185,6 @@ def test_sandbox_exec_helper_cannot_be_inspected_from_inside() -> None:
         assert helper.joinpath("environ").stat().st_uid == 0
         terminal.close()
         assert not helper.exists()
-
-
-def test_exec_into_a_container_that_is_not_running_is_refused(rig: Rig) -> None:
-    with pytest.raises(ExecutorError, match="does not run"):
-        rig.docker.open_terminal("nothing", ExecCommand())
-
-
-def test_sandbox_exec_refuses_another_user() -> None:
-    require("cgroup")
-    require("userns")
-    with process_bench("unshare") as bench:
-        name = bench.start(*LIVES).execution_id
-        with pytest.raises(ExecutorError, match="runs as nobody"):
-            bench.executor.open_terminal(name, ExecCommand(argv=("true",), user="root"))
-        (out, _, code) = finish(bench.executor.open_terminal(name, ExecCommand(argv=("pwd",), user="nobody")))
-        assert (out, code) == (b"/work\n", 0)
 
 
 def test_the_workloads_environment_is_found_in_its_command_line() -> None:

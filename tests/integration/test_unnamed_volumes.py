@@ -5,7 +5,6 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from django.conf import settings
 from docker import DockerClient
 
 from deployments.engine.advance import deployment_advance
@@ -15,9 +14,7 @@ from deployments.operations.cleanup.removal import delete_ended_deployments
 from deployments.rules import states
 from deployments.services.stop import request_deployment_stop
 from deployments.statements.requests import StopRequested
-from deployments.storage.volume.unnamed import derive_unnamed_volume_name
 from node.models import Volume
-from tests.support import runner as run
 from tests.support.deployments import factories
 from tests.support.executors.stepped_site import SteppedSite, get_allocation, make_container, site
 from tests.support.rotation import rotate
@@ -25,9 +22,6 @@ from workers.executors.docker.engine import Engine
 from workers.executors.docker.starting import volumes
 from workers.images.base import REFERENCE
 from workers.images.pull import obtain_image
-from workers.runner.disks import enforce_disk_limit
-from workers.storage.volume.folders import get_owner_folder
-from workers.storage.volume.services import VOLUME_METER
 
 pytestmark = pytest.mark.django_db(transaction=True)
 __all__ = ["site"]
@@ -118,28 +112,6 @@ def test_a_volume_outlives_an_attempt_a_new_version_and_its_deployments(shop: Sh
     assert shop.sh(shop.deploy(), "cat /db/rows") == ["seed", *["row"] * 2]
 
 
-def test_unnamed_volume_counts_toward_the_disk_limit(shop: Shop) -> None:
-    small = {"cpu": {"cores": 0.5}, "ram": {"size": "64MiB"}, "disk": {"size": "4MiB"}}
-    deployment = shop.deploy(resources=small)
-    shop.sh(deployment, "dd if=/dev/zero of=/db/large bs=1M count=6")
-    VOLUME_METER.measure(Volume.objects.get())
-    volume, db = Volume.objects.get(), get_allocation(deployment, "db")
-    enforce_disk_limit(db, volume.charges[db.pk])
-    run.collect_execution(db.execution_id)
-    ended = get_allocation(deployment, "db")
-    assert ended.reason == "disk_limit" and f"the volume {volume.name} (/db)" in ended.detail
-
-
-def test_nested_named_volume_keeps_its_files_and_one_at_the_same_path_replaces_it(shop: Shop) -> None:
-    before = shop.deploy(execution={"image": REFERENCE}, volumes=["data:/db/sub"])
-    shop.sh(before, "echo mine > /db/sub/own")
-    inside = shop.deploy(volumes=["data:/db/sub"], replace=True)
-    assert shop.sh(inside, "cat /db/rows /db/sub/own") == ["seed", "mine"]
-    same = shop.deploy(volumes=["data:/db/"], replace=True)
-    assert shop.sh(same, "cat /db/own") == ["mine"]
-    assert [item["src"] for item in get_allocation(same, "db").spec["volume"]] == ["data"]
-
-
 @pytest.mark.parametrize("then", rotate(["replace", "restart"], 1, others=pytest.mark.soak))
 def test_anonymous_volume_of_an_earlier_release_is_migrated(
     shop: Shop, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch, then: str
@@ -160,19 +132,3 @@ def test_anonymous_volume_of_an_earlier_release_is_migrated(
     )
     assert not docker_client.volumes.list(filters={"name": anonymous["Name"]})
     assert len(docker_client.containers.list(all=True, filters={"ancestor": shop.image})) == 1
-
-
-def test_anonymous_volume_is_kept_if_it_cannot_be_migrated(
-    shop: Shop, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    with monkeypatch.context() as earlier:
-        earlier.setattr(volumes, "list_declared_volumes", lambda *_: [])
-        deployment = shop.deploy()
-    (running,) = docker_client.containers.list(filters={"label": f"dms.deployment={deployment.pk}"})
-    name = running.attrs["Mounts"][0]["Name"]
-    folder = get_owner_folder(settings.DMS_HOME.root, shop.owner.did)
-    folder.mkdir(parents=True, exist_ok=True)
-    (folder / derive_unnamed_volume_name("shop", "db", "/db")).write_text("a file is in the way")
-    shop.stop(deployment)
-    docker_client.volumes.get(name).remove()
-    assert deployment.events.filter(kind="notice", text__contains=f"{name} (/db)").exists()
