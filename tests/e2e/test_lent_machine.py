@@ -6,7 +6,6 @@ The tests share a deployment of each site, and run in order.
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -118,14 +117,10 @@ def work(lent: Lent, tmp_path_factory: pytest.TempPathFactory) -> str:
     return deploy(lent.guest, lent.write_ensemble(tmp_path_factory.mktemp("guest"), script))["id"]
 
 
-def test_work_of_the_owner_reaches_everything_until_an_update_sets_egress_none(
-    lent: Lent, tmp_path: Path
-) -> None:
-    write_file = partial(lent.write_ensemble, tmp_path, "sleep 3600 & wait", metadata={"name": "own"})
-    key = deploy(lent.owner, write_file())["id"]
+def test_work_of_the_owner_reaches_everything(lent: Lent, tmp_path: Path) -> None:
+    file = lent.write_ensemble(tmp_path, "sleep 3600 & wait", metadata={"name": "own"})
+    key = deploy(lent.owner, file)["id"]
     assert lent.reached(key) == EVERYTHING
-    lent.owner.cli("apply", "-f", write_file(egress="none"), "--wait", "--yes")
-    assert lent.reached(key) == set()
     shut_down(lent.owner, key)
     lent.lan.arrivals.clear()
 

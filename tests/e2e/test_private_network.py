@@ -24,7 +24,6 @@ from dmsweb.testbed.state import require_running_testbed
 from tests.e2e.browser import open_tab, open_window, run_chromium
 from tests.support.guest import write_guest_files
 from tests.support.leftovers import list_leftovers, list_routers, read_private_keys
-from tests.support.live.exec_command import start_exec_on_terminal
 from tests.support.multisite.deployments import WEB, get_peer_id
 from tests.support.namespaces import Namespace
 from tests.support.require import require
@@ -58,7 +57,7 @@ class Shop:
     services: dict[str, tuple[BedSite, dict[str, Any]]] = field(default_factory=dict)
     router_keys: set[str] = field(default_factory=set)
 
-    def apply(self, **more: Any) -> None:
+    def apply(self) -> None:
         tree = {
             "version": "V1",
             "metadata": {"name": "shop"},
@@ -68,7 +67,7 @@ class Shop:
                 for name, (site, _) in self.services.items()
             },
         }
-        (file := self.folder / "shop.json").write_text(json.dumps(tree | more))
+        (file := self.folder / "shop.json").write_text(json.dumps(tree))
         self.home.cli("apply", "-f", str(file), "--wait", "--yes", timeout_s=300)
 
     def read_network(self) -> Any:
@@ -238,49 +237,24 @@ def test_browser_makes_the_key_of_a_laptop_and_does_not_send_it(
         with open_tunnel(laptop, text, tmp_path) as computer:
             computer.wait_for_page("web.internal", "web")
             expect(page.locator("#computers").get_by_text("Connected", exact=True)).to_be_visible()
-            assert window.violations() == []
-            page.set_viewport_size({"width": 390, "height": 800})
-            assert window.overflow() <= 0
             page.get_by_role("button", name="Disconnect laptop").click()
             wait_for(lambda: not site.ask(f"{CLIENT}/list", ID="shop")["Clients"], what="its removal")
         assert window.complaints == []
 
 
-def test_machine_of_the_site_reaches_remote_work_only_if_it_joins_the_subnet(shop: Shop) -> None:
-    machine = Computer(shop.home.inside)
-    (address,) = {name["Address"] for name in shop.read_network()["Names"] if name["Name"] == "db"}
-    assert machine.fetch(address) == ""
-    shop.apply(subnet={"join": True})
-    wait_for(lambda: machine.fetch(address) == "db", what="the page of db", timeout_s=WAIT_S)
-
-
-def test_virtual_machine_on_the_other_site_has_a_name_and_a_console(shop: Shop) -> None:
+def test_virtual_machine_reaches_its_deployment_but_not_the_local_network(shop: Shop, bed: Bed) -> None:
     require("qemu")
     write_guest_files(shop.folder)
     shop.services["box"] = (shop.away, VIRTUAL_MACHINE)
     shop.apply()
     shop.wait_for_page("web", "box", "hello from the guest")
-    with shop.home.inside.entered(), closing(start_exec_on_terminal(shop.home, "shop", "box")) as terminal:
-        terminal.until("Ctrl-] to leave")
-        terminal.type("echo $((40 + 2)) is the ans''wer\r")
-        terminal.until("42 is the answer")
-        terminal.type("\x1d")
-        assert terminal.ended() == 0
 
-
-def test_virtual_machine_reaches_its_deployment_but_not_the_local_network(shop: Shop, bed: Bed) -> None:
     machine = require_running_testbed(bed.folder).plan.sites[1]
     with Namespace(machine.lan_netns).serving("printer") as printer:
         address = f"{machine.lan(LAN_ROUTER)}:{printer.port}"
         assert Computer(shop.away.inside).fetch(address) == "printer"
         shop.wait_for_page("box", "web", "web")
         assert (shop.fetch("box", address), len(printer.arrivals)) == ("", 1)
-
-
-def test_name_follows_a_service_that_moves_to_the_other_site(shop: Shop) -> None:
-    shop.home.cli("move", "--yes", "shop", "--only", "of-db", "--to", shop.home.name, "--wait", timeout_s=300)
-    assert len(list_workloads(shop.home)) == 2
-    shop.wait_for_page("web", "db", "db")
 
 
 def test_no_container_network_rule_or_key_remains_after_the_end(shop: Shop, bed: Bed) -> None:

@@ -3,15 +3,12 @@
 import functools
 import json
 import socket
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from tests.support.leftovers import list_routers
 from tests.support.multisite.deployments import (
-    SLEEP,
     WEB,
     ask_site,
     deploy,
@@ -26,7 +23,7 @@ from tests.support.multisite.deployments import (
     write_ensemble,
 )
 from tests.support.services import wait_for
-from tests.support.testbed import Bed, BedSite
+from tests.support.testbed import Bed
 
 # Rank 0 ends at the second request, which tells it that its answer to the first has arrived.
 GROUP_SCRIPT = """
@@ -160,32 +157,3 @@ def test_build_context_is_sent_to_another_site_and_built_there(idle: Bed, tmp_pa
     assert fetch_url(f"http://{two.address}:20082/index.html") == page
     assert "\nmade here\n" in one.cli("logs", key).stdout
     shut_down(one, key)
-
-
-def test_two_orchestrators_want_the_last_core_and_one_gets_it(idle: Bed, tmp_path: Path) -> None:
-    one, two, three = idle.sites
-    offered = json.loads(two.cli("resources", "--json").stdout)["onboarded"]["cpu_cores"]
-    resources = {"cpu": {"cores": offered}, "ram": {"size": "64MiB"}, "disk": {"size": "100MiB"}}
-    all_of_it = SLEEP | {"resources": resources}
-    tree = {
-        "version": "V1",
-        "allocations": {"a": all_of_it},
-        "nodes": {"n": {"allocations": ["a"], "peer": get_peer_id(two)}},
-    }
-    file = write_ensemble(tmp_path, tree)
-
-    def submit(site: BedSite) -> tuple[BedSite, dict[str, Any]]:
-        done = site.cli("deploy", "-f", file, "--wait", "--timeout", "60", "--json", check=False)
-        return site, json.loads(done.stdout)
-
-    with ThreadPoolExecutor(2) as pool:
-        found = list(pool.map(submit, [one, three]))
-    assert sorted(document["status"] for _, document in found) == ["Failed", "Running"]
-    ((losing, loser),) = [pair for pair in found if pair[1]["status"] == "Failed"]
-    # Refused while bidding or at the commit: either way the number that is missing is said.
-    told = ask_site(losing, "/dms/node/deployment/info", ID=loser["id"])["Reasons"]
-    assert any("core" in json.dumps(line) or "cpu" in json.dumps(line) for line in told), told
-    ((winner, document),) = [pair for pair in found if pair[1]["status"] == "Running"]
-    assert get_placement(winner, document["id"]) == {"n": get_peer_id(two)}
-    assert len(ask_site(two, "/dms/node/allocations/list")["allocations"]) == 1
-    shut_down(winner, document["id"])

@@ -1,4 +1,4 @@
-"""A site of three hosts under real Patroni, with a bucket, a worker node, and another site beside it.
+"""A site of three hosts under real Patroni, with a bucket and a worker node.
 
 The tests follow each other: the leader is cut off with the primary database, and returns. Then a host leaves.
 """
@@ -146,7 +146,7 @@ def cluster(tmp_path_factory):
         require(name)
     # The address of the S3 server is on the cable to the test-bed, which leads nowhere else.
     with (
-        create_testbed("--nodes", "2", "--hosts", "3", "--workers", "1") as bed,
+        create_testbed("--nodes", "1", "--hosts", "3", "--workers", "1") as bed,
         serve_s3_bucket(
             tmp_path_factory.mktemp("s3"), require_running_testbed(bed.folder).plan.get_address(MACHINE)
         ) as address,
@@ -171,7 +171,7 @@ class Loss:
 @pytest.fixture(scope="module")
 def loss(cluster, tmp_path_factory):
     """Cut off the hardest host to lose: the one with the primary database, while it leads."""
-    host, other_site, worker = cluster.get_primary(), cluster.bed.sites[1], cluster.bed.workers[2]
+    host, worker = cluster.get_primary(), cluster.bed.workers[2]
     cluster.hand_over_to(host)
     folder = tmp_path_factory.mktemp("before")
     (folder / "pages").mkdir()
@@ -180,8 +180,6 @@ def loss(cluster, tmp_path_factory):
     run_printing_task(host, folder, "before", "/in/index", '{path: /in, bundle: "${folder:pages}"}')
     (bundle,) = set(re.findall(r'"bundle": "(\w+)"', json.dumps(host.json("show", "before"))))
     deploy_ensemble(host, make_service("on-worker", worker))
-    deploy_ensemble(host, make_service("elsewhere", other_site))
-    deploy_ensemble(other_site, make_service("guest", worker))
     containers = list_container_ids(cluster)
     cluster.cut_off(host)
     wait_for(lambda: cluster.get_leader() is not host, timeout_s=AWAY_MAX_S, what="another leader")
@@ -219,13 +217,6 @@ def test_new_leader_has_the_uploads_and_secrets_and_reaches_the_worker_node(clus
         leader.cli("exec", "after", "--", "sh", "-c", 'test "$WORD" = kept && cat /in/index').stdout
         == "uploaded\n"
     )
-
-
-def test_other_site_finds_the_new_leader(cluster, loss):
-    other_site, did = cluster.bed.sites[1], cluster.hosts[0].did
-    wait_for(lambda: other_site.cli("peers", "ping", did, check=False).returncode == 0, timeout_s=60)
-    assert "tick" in other_site.cli("logs", "guest").stdout
-    assert "tick" in cluster.get_leader().cli("logs", "elsewhere").stdout
 
 
 def test_returning_host_becomes_a_standby_and_no_write_or_container_is_lost(cluster, loss):

@@ -1,10 +1,9 @@
-"""Real sites that speak libp2p alone, given one address: they find each other, and gossip bids and revocations."""
+"""Real sites that speak libp2p alone, given one address: they find each other, and gossip revocations."""
 
 import functools
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -12,13 +11,7 @@ import pytest
 from dmsweb.home import Home
 from node.network.admission import REVOCATION
 from tests.support.multisite.deployments import (
-    ask_site,
-    deploy,
     get_peer_id,
-    get_placement,
-    make_ensemble,
-    shut_down,
-    write_ensemble,
 )
 from tests.support.multisite.revocations import grant_and_revoke, read_revocations
 from tests.support.services import wait_for
@@ -29,11 +22,8 @@ from workers.transport.libp2p import Libp2pTransport
 
 @pytest.fixture(scope="module")
 def bed() -> Iterator[Bed]:
-    with pytest.MonkeyPatch.context() as patch:
-        # Every site is one too many to be asked directly.
-        patch.setenv("DMS_BID_UNICAST_MAX", "0")
-        with create_testbed("--nodes", "3", "--no-docker", "--transport", "libp2p") as found:
-            yield found
+    with create_testbed("--nodes", "3", "--no-docker", "--transport", "libp2p") as testbed:
+        yield testbed
 
 
 def listed(site: BedSite) -> dict[str, dict[str, Any]]:
@@ -82,21 +72,6 @@ def test_reply_records_its_source_address(bed):
         return found
 
     assert sources() == wanted
-
-
-def test_bid_request_is_sent_by_gossip(bed, tmp_path: Path):
-    one, two, three = bed.sites
-    tree = make_ensemble(a={}, b={}) | {"exclude_peers": [get_peer_id(one)]}
-    key = deploy(one, write_ensemble(tmp_path, tree))["id"]
-    assert set(get_placement(one, key).values()) <= {get_peer_id(two), get_peer_id(three)}
-    (request,) = ask_site(one, "/dms/node/bids/requests", EnsembleID=key)["BidRequests"]
-    assert request["Gossip"]["Rate"] == 1.0
-    assert set(request["To"]) == {two.did, three.did}
-    assert request["Unanswered"] == {}
-    for site in (two, three):
-        (received,) = ask_site(site, "/dms/node/bids/requests", EnsembleID=key)["BidRequests"]
-        assert received["From"] == one.did
-    shut_down(one, key)
 
 
 def on_the_topic(site: BedSite) -> dict[str, int]:

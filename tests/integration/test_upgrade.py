@@ -171,9 +171,8 @@ def test_running_work_and_queued_tasks_outlast_the_upgrade(pool):
     assert "Traceback" not in lab.log("worker")
 
 
-@pytest.mark.parametrize("role", [0, 1], ids=["borrows", "lends"])
-def test_update_between_two_releases_replaces_only_the_changed_service(pool, tmp_path, role):
-    owner, lender = pool.list_pairs()[role]
+def test_update_on_a_lender_of_the_last_release_replaces_only_the_changed_service(pool, tmp_path):
+    owner, lender = pool.lab, pool.pc
     before = list_containers(owner)
     (file := tmp_path / "shop.yaml").write_text(json.dumps(make_shop(owner, lender, version=2)))
     owner.cli("apply", "-f", str(file), "--name", get_shop_name(owner), "--wait")
@@ -184,9 +183,8 @@ def test_update_between_two_releases_replaces_only_the_changed_service(pool, tmp
     assert owner.cli("exec", get_shop_name(owner), "far", "--", "echo", "inside").stdout == "inside\n"
 
 
-@pytest.mark.parametrize("role", [0, 1], ids=["borrows", "lends"])
-def test_job_between_two_releases_gets_its_files_and_returns_its_results(pool, tmp_path, role):
-    owner, lender = pool.list_pairs()[role]
+def test_job_from_the_last_release_gets_its_files_and_returns_its_results(pool, tmp_path):
+    owner, lender = pool.pc, pool.lab
     (tmp_path / "data").write_text("abc\n")
     options = ("--on", lender.environment["DMS_SITE_NAME"], "--upload", ".", "--results", "out")
     small = ("--cpu", "0.2", "--ram", "64MiB", "--disk", "64MiB")

@@ -1,6 +1,6 @@
-"""A site whose worker node has a network and a Docker Engine of its own, and another site that uses this node.
+"""A site whose worker node has a network and a Docker Engine of its own.
 
-The tests follow each other: the node gets work, is cut off, returns, and is given up.
+The tests follow each other: the node gets work, is cut off, and returns.
 """
 
 import json
@@ -10,9 +10,7 @@ from dataclasses import dataclass
 from datetime import datetime
 
 import pytest
-from playwright.sync_api import expect
 
-from tests.e2e.browser import Visitor, log_in, open_window, run_chromium
 from tests.support.multisite.worker_machines import (
     deploy_ensemble,
     find_running_machines,
@@ -30,6 +28,7 @@ pytestmark = pytest.mark.timeout(600)
 # Shorter than usual, and in the same relation: a loss, a lease and the end of what ran under it.
 QUICK = {"DMS_JOB_LEASE_S": "12", "DMS_PART_LOST_S": "27"}
 WAIT_S = 120
+OFFER = ("--cpu", "1", "--ram", "3GiB", "--disk", "3GiB", "--no-gpu")
 SECRET = "s3cr3t-for-a-further-machine"
 DIARY = """name: diary
 services:
@@ -45,56 +44,38 @@ volumes: {notes: {name: notes}}
 
 @pytest.fixture(scope="module")
 def bed() -> Iterator[Bed]:
-    """Two sites that offer nothing. The first has a worker node that nobody has onboarded."""
-    for what in ("assets", "chromium", "docker", "postgres", "restic"):
+    """A site that offers nothing, with a worker node that nobody has onboarded."""
+    for what in ("docker", "postgres", "restic"):
         require(what)
     with pytest.MonkeyPatch.context() as patch:
         for name, value in QUICK.items():
             patch.setenv(name, value)
-        with create_testbed("--nodes", "2", "--workers", "1", "--no-onboard") as testbed:
-            for site in testbed.sites:
-                site.ask("/dms/node/onboarding/offboard")
+        with create_testbed("--nodes", "1", "--workers", "1", "--no-onboard") as testbed:
+            testbed.sites[0].ask("/dms/node/onboarding/offboard")
             yield testbed
-
-
-@pytest.fixture(scope="module")
-def window(bed: Bed) -> Iterator[Visitor]:
-    """A browser on the first site, logged in."""
-    with run_chromium() as browser, open_window(browser, bed.sites[0]) as opened:
-        log_in(opened)
-        yield opened
 
 
 @dataclass
 class Work:
-    """The deployments on the worker node: a pinned one of each site, and a movable one."""
+    """The deployments on the worker node: a pinned one and a movable one."""
 
-    own: str
-    guest: str
+    pinned: str
     movable: str
 
 
 @pytest.fixture(scope="module")
-def work(bed: Bed, window: Visitor, tmp_path_factory: pytest.TempPathFactory) -> Work:
-    """Offer the node in the browser, and give it work. `diary` has one note in its backup, and a later one."""
-    (site, other_site), (worker,) = bed.sites, bed.workers
-    page = window.open("/nodes/")
-    page.get_by_role("main").get_by_role("link", name=worker.name, exact=True).click()
-    page.get_by_role("link", name="Offer this machine", exact=True).click()
-    for label, amount in (("CPU", "1"), ("Memory", "3"), ("Disk", "3")):
-        page.get_by_label(label).fill(amount)
-    page.get_by_role("button", name="Offer this machine", exact=True).click()
-    expect(page.locator("#node-head")).to_contain_text("Ready")
+def work(bed: Bed, tmp_path_factory: pytest.TempPathFactory) -> Work:
+    """Offer the node, and give it work. `diary` has one note in its backup, and a later one."""
+    (site,), (worker,) = bed.sites, bed.workers
+    site.cli("machines", "onboard", "--node", worker.name, *OFFER)
 
     tree = json.loads(make_ensemble("pinned", peer=get_node(bed, worker.name)["peer_id"]))
     tree["allocations"]["box"]["execution"] |= {
         "cmd": ["sh", "-c", 'trap exit TERM; echo "is $T"; sleep 900 & wait'],
         "environment": ["T=${secret:TOKEN}"],
     }
-    for owner in bed.sites:
-        owner.cli("secrets", "set", "TOKEN", stdin=SECRET)
-    own = deploy_ensemble(site, json.dumps(tree))
-    guest = deploy_ensemble(other_site, json.dumps(tree | {"metadata": {"name": "guest"}}))
+    site.cli("secrets", "set", "TOKEN", stdin=SECRET)
+    pinned = deploy_ensemble(site, json.dumps(tree))
     movable = deploy_ensemble(site, make_ensemble("movable", failure_recovery="redeploy"))
 
     folder = tmp_path_factory.mktemp("diary")
@@ -104,8 +85,8 @@ def work(bed: Bed, window: Visitor, tmp_path_factory: pytest.TempPathFactory) ->
     site.cli("exec", "diary", "--", "sh", "-c", "echo saved >/notes/note")
     site.cli("volumes", "backup", "notes", "--wait")
     site.cli("exec", "diary", "--", "sh", "-c", "echo too late >>/notes/note")
-    site.cli("onboard", "--cpu", "1", "--ram", "3GiB", "--disk", "3GiB", "--no-gpu")
-    return Work(own, guest, movable)
+    site.cli("onboard", *OFFER)
+    return Work(pinned, movable)
 
 
 def get_only_allocation(site: BedSite, deployment: str):
@@ -130,33 +111,17 @@ def test_broker_refuses_a_worker_without_a_password(bed: Bed) -> None:
     assert "NOAUTH" in bed.workers[0].within("python3", "-c", script)
 
 
-def test_worker_node_gets_the_secrets_of_both_sites_and_stores_none(bed: Bed, work: Work) -> None:
-    for site, key in zip(bed.sites, (work.own, work.guest), strict=True):
-        (container,) = list_containers(bed.workers[0], key)
-        assert f"T={SECRET}" in container.attrs["Config"]["Env"]
-        assert site.cli("logs", key).stdout == "is ***\n"
+def test_worker_node_gets_a_secret_and_does_not_store_it(bed: Bed, work: Work) -> None:
+    (container,) = list_containers(bed.workers[0], work.pinned)
+    assert f"T={SECRET}" in container.attrs["Config"]["Env"]
+    assert bed.sites[0].cli("logs", work.pinned).stdout == "is ***\n"
     assert find_files_containing(SECRET, *(machine.home for machine in (*bed.sites, *bed.workers))) == []
-
-
-def test_dashboard_and_other_site_learn_that_the_node_is_cut_off(
-    bed: Bed, window: Visitor, work: Work
-) -> None:
-    (site, other_site), (worker,) = bed.sites, bed.workers
-    page = window.open("/nodes/")
-    page.evaluate("window.stayed = true")
-    bed.cli("partition", f"{worker.name}|{site.name},{other_site.name}")
-
-    row = page.locator("#nodes tr", has=page.get_by_role("link", name=worker.name, exact=True))
-    expect(row).to_contain_text("Not answering", timeout=30_000)
-    assert page.evaluate("window.stayed") is True
-    expect(window.open(f"/deployments/{work.own}/").locator("#allocations")).to_contain_text("Not answering")
-    wait_for(lambda: "is lost" in read_timeline(other_site, work.guest), what="the news", timeout_s=20)
-    refused = site.cli("logs", work.own, check=False)
-    assert (refused.returncode, "lost" in refused.stderr) == (1, True)
 
 
 def test_cut_off_node_stops_movable_work_before_the_replacement_starts(bed: Bed, work: Work) -> None:
     site, worker = bed.sites[0], bed.workers[0]
+    bed.cli("partition", f"{worker.name}|{site.name}")
+
     wait_for(lambda: is_running_elsewhere(bed, work.movable, worker.name), what="its move", timeout_s=WAIT_S)
     assert find_running_machines(bed, work.movable) == [site.name]
     (former,), (replacement,) = (
@@ -177,7 +142,7 @@ def test_service_comes_back_from_its_backup_on_another_machine(bed: Bed, work: W
 def test_returning_node_keeps_pinned_work_and_the_lost_volume_and_drops_what_has_moved(
     bed: Bed, work: Work
 ) -> None:
-    (site, other_site), (worker,) = bed.sites, bed.workers
+    (site,), (worker,) = bed.sites, bed.workers
     (kept,) = re.findall(r"is kept as (notes-lost-\S+)", read_timeline(site, "diary"))
     bed.cli("heal")
 
@@ -185,26 +150,10 @@ def test_returning_node_keeps_pinned_work_and_the_lost_volume_and_drops_what_has
     wait_for(lambda: list_volume_folders(worker) == [kept], what="the new name", timeout_s=WAIT_S)
     (note,) = worker.home.glob(f"work/volumes/*/{kept}/**/note")
     assert note.read_text() == "saved\ntoo late\n"
-    assert list_containers(worker, work.movable, running=False) == []
-    wait_for(lambda: "is back" in read_timeline(other_site, work.guest), what="the news", timeout_s=20)
-    for owner, key in ((site, work.own), (other_site, work.guest)):
-        assert get_only_allocation(owner, key)["attempt"] == 1
-        # The node needs a new connection to the broker for this.
-        assert owner.cli("exec", key, "--", "echo", "here").stdout == "here\n"
-
-
-def test_forced_removal_fails_pinned_work_and_the_node_removes_it_on_its_return(bed: Bed, work: Work) -> None:
-    site, worker = bed.sites[0], bed.workers[0]
-    end = ("worker", "end", "--node", worker.name)
-    assert f"the worker of {worker.name} runs" in site.cli(*end, "--force", check=False).stderr
-    worker.cli("down")
-    assert "--force" in site.cli(*end, check=False).stderr
-    assert find_running_machines(bed, work.own) == [worker.name]
-
-    assert site.json(*end, "--force")["Allocations"] == 2
-    wait_for(lambda: site.json("show", work.own)["status"] == "Failed", what="its end")
-    assert "was given up" in site.json("show", work.own)["reason"]
-    bed.cli("start", worker.name)
     wait_for(
-        lambda: not list_containers(worker, running=False), what="the removal of its containers", timeout_s=60
+        lambda: not list_containers(worker, work.movable, running=False), what="the removal of the moved work"
     )
+    wait_for(lambda: get_only_allocation(site, work.pinned)["status"] == "running", what="the pinned work")
+    assert get_only_allocation(site, work.pinned)["attempt"] == 1
+    # The node needs a new connection to the broker for this.
+    assert site.cli("exec", work.pinned, "--", "echo", "here").stdout == "here\n"

@@ -5,8 +5,6 @@
         with home.lan.serving("printer") as printer, made.internet.serving("web"):
             home.client.containers.run(...)
 
-`world_of_homes("upnp", "symmetric")` has routers that forward no port, and the stand-in for iroh's relay.
-
 Each machine has a local network (`lan`), whose router is its name server. It knows one name, INTERNET_NAME.
 """
 
@@ -30,10 +28,8 @@ from dmsweb.testbed.rules.plan import (
     PUBLIC_NETWORK,
     BedLayout,
     MachineLayout,
-    parse_homes,
 )
 from dmsweb.testbed.site import kill_machine
-from dmsweb.testbed.stand_ins.processes import StandIn, build_iroh_relay, start_stand_ins
 from tests.support.namespaces import Namespace
 from tests.support.require import require
 
@@ -45,7 +41,6 @@ __all__ = [
     "MachineNetwork",
     "run_name_server",
     "create_machines",
-    "create_home_machines",
 ]
 
 INTERNET_NAME = "web.example"
@@ -116,11 +111,6 @@ class MachineNetwork:
         """The hub, which holds INTERNET. Its interface to each machine is called `plan.name` of that machine."""
         return Namespace(self.plan.hub)
 
-    @property
-    def iroh_relay(self) -> StandIn:
-        """The relay at IROH_RELAY_URL, in a world of homes."""
-        return build_iroh_relay(self.plan)
-
     def cut(self, one: Machine, other: Machine) -> None:
         """Drop all packets between two machines."""
         self._change(self.links.with_cuts({*self.links.cuts, make_pair(one.plan.name, other.plan.name)}))
@@ -168,21 +158,6 @@ def create_machines(*nats: str, engines: bool = True) -> Iterator[MachineNetwork
             with ThreadPoolExecutor() as pool:
                 list(pool.map(engine.start, plan.machines))
         yield made
-
-
-@contextmanager
-def create_home_machines(*kinds: str) -> Iterator[MachineNetwork]:
-    """Give a machine without an engine for each `HomeKind`. An iroh endpoint may be bound on these machines."""
-    require("testbed")
-    folder = Path(tempfile.mkdtemp(prefix="dms-world-"))
-    plan = BedLayout(folder, len(kinds), PUBLIC_NETWORK, homes=parse_homes(",".join(kinds)))
-    made = MachineNetwork(plan, [Machine(layout) for layout in plan.machines])
-    try:
-        network.create_isolated(plan)
-        start_stand_ins(plan)
-        yield made
-    finally:
-        _remove(made)
 
 
 def _remove(made: MachineNetwork) -> None:

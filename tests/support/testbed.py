@@ -18,7 +18,6 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -159,12 +158,6 @@ class Bed:
         self.sites = tuple(map(_build_site, document["sites"]))
         self.workers = tuple(map(_build_site, document["workers"]))
 
-    def readdress(self, site: BedSite) -> None:
-        """Give a site its other address; return when the others know it."""
-        site.address = self.cli("readdress", site.name)["address"]
-        for other in (one for one in self.sites if one is not site):
-            wait_for(partial(_knows_address, other, site), what="the news of the address", timeout_s=120)
-
     def mend(self) -> None:
         """Make every link whole and quick, and start what does not run."""
         status = self.cli("status")
@@ -186,11 +179,6 @@ def _build_site(document: dict[str, Any]) -> BedSite:
         "DOCKER_HOST": document["docker"] or "unix:///nonexistent",
     }
     return HomeSite(Path(document["home"]), environment, is_bare=document["bare"], **fields)
-
-
-def _knows_address(site: BedSite, other: BedSite) -> bool:
-    known = next(row for row in site.ask("/dms/node/peers/list")["Peers"] if row["did"] == other.did)
-    return any(f"//{other.address}:" in address for address in known["addresses"])
 
 
 @contextmanager

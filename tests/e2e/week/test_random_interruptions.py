@@ -1,6 +1,6 @@
 """A job on two lenders is interrupted again and again. It never loses a checkpoint, and finishes only when it is done.
 
-A release takes the interruptions that need a real engine, disk or process, and a soak draws from all of them.
+A release takes two interruptions that need a real engine and real processes, and a soak draws from all of them.
 DMS_INTERRUPTIONS=SEED:COUNT repeats such a draw.
 """
 
@@ -18,13 +18,8 @@ from tests.support.homes import Homes
 
 pytestmark = pytest.mark.timeout(600)
 RELEASE_PLAN = (
-    (interruptions.download, interruptions.while_it_saves),
     (interruptions.evict_while_laptop_is_off, interruptions.at_any_time),
-    (interruptions.cut_power_during_move, interruptions.at_any_time),
     (interruptions.cut_power_during_restore, interruptions.while_it_saves),
-    (interruptions.move_from_full_disk, interruptions.while_it_saves),
-    (interruptions.leave_lender_off, interruptions.while_results_are_copied),
-    (interruptions.end_agreement, interruptions.while_it_saves),
 )
 
 

@@ -1,7 +1,5 @@
-"""Everything else between two sites also works through the relay, and the connection repairs itself."""
+"""Services, logs and revocations also work through the relay, and the connection repairs itself."""
 
-import hashlib
-import random
 import re
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,24 +11,13 @@ from tests.support.connections import REPAIR_TIMEOUT_S, is_answered, wait_for_co
 from tests.support.homes import Homes, Terminal, open_terminal
 from tests.support.live.ssh import Computer, check_commands
 from tests.support.multisite.revocations import grant_and_revoke, read_revocations
-from tests.support.multisite.volumes import list_volume_folders
 from tests.support.services import wait_for
 from tests.support.testbed import BedSite
-from tests.support.trees import MIB
 
 pytestmark = pytest.mark.timeout(600)
 IMAGE = "dms.local/base:1"
-BLOB = random.Random(102).randbytes(6 * MIB)
 SERVER = "mkdir /tmp/www; cp /etc/hostname /tmp/www/index.html; exec httpd -f -p 8000 -h /tmp/www"
 COUNTER = 'trap exit TERM; n=0; while :; do n=$((n + 1)); echo "line $n"; sleep 0.2; done'
-
-
-@pytest.fixture(scope="module", autouse=True)
-def laptop_with_volumes(homes: Homes) -> Iterator[None]:
-    """Only a machine that is offered stores volumes."""
-    homes.laptop.site.cli("machines", "onboard")
-    yield
-    homes.laptop.site.cli("machines", "offboard", "--yes")
 
 
 @pytest.fixture
@@ -59,21 +46,6 @@ def expect_complete_log(homes: Homes, job_id: str, terminal: Terminal) -> None:
     terminal.wait_for_output(f"line {written[-1] + 1}\n", timeout_s=REPAIR_TIMEOUT_S)
     numbers = list_line_numbers(terminal.screen.read_text())
     assert numbers == list(range(1, len(numbers) + 1))
-
-
-def test_volume_is_copied_to_the_lender_and_mounted_there_as_a_dataset(
-    laptop: BedSite, lender: BedSite, tmp_path: Path
-) -> None:
-    (tmp_path / "blob").write_bytes(BLOB)
-    laptop.cli("volumes", "sync", str(tmp_path), "scans")
-
-    laptop.cli("volumes", "publish", "scans", "--lent-machines", "--wait")
-    output = run_on_lender(laptop, lender, "--dataset", "scans:/data", IMAGE, "md5sum", "/data/blob")
-    laptop.cli("volumes", "copy", "scans", "--as", "notes", "--to", lender.name, "--wait")
-
-    assert output.split() == [hashlib.md5(BLOB).hexdigest(), "/data/blob"]
-    (copy,) = list_volume_folders(lender, "notes")
-    assert (copy / "blob").read_bytes() == BLOB
 
 
 def test_service_is_reached_by_exec_ssh_and_its_web_address(

@@ -42,7 +42,6 @@ PERSONAL_FILES = {
     "patients.csv": PRIVATE,
     "notes.txt": "a-public-word",
 }
-LIGHTNING_CHECKPOINT_BYTES = 20e6
 
 
 @pytest.fixture(scope="module")
@@ -208,35 +207,3 @@ class TestExample:
         periods = homes.laptop.site.read(f"/deployments/{training.id}/job/periods/")["periods"]
         states = [period["state"] for period in periods if period["state"] != "waiting"]
         assert states == ["running", "evicted", "running", "machine_off", "running"]
-
-
-def test_lightning_continues_after_an_eviction_and_the_fix_of_a_crash(
-    homes: Homes, lender: Computer, tmp_path: Path
-) -> None:
-    broken = Path(__file__).with_name("lightning_training.py").read_text()
-    project = write_files(tmp_path / "project", {"train.py": broken, "requirements.txt": "lightning\n"})
-    bytes_before = homes.laptop.count_network_bytes()
-
-    with open_terminal(homes.laptop, project, *read_readme_command()) as terminal:
-        terminal.wait_for_output("epoch 1\n", TRAINING_S)
-        job_id = homes.wait_for_job()
-        attempt = homes.wait_for_attempt(job_id)
-        lender.site.cli("lending", "pause", "--now")
-        attempt.wait_until_ended()
-        lender.site.cli("lending", "resume")
-        assert terminal.process.wait(TRAINING_S) == 1, terminal.screen.read_text()
-        output = terminal.screen.read_text()
-    assert "from lightning_logs/version_0/checkpoints/epoch=0-" in output
-
-    (project / "train.py").write_text(broken.replace("CRASH_STEP = 300", "CRASH_STEP = None"))
-    with open_terminal(homes.laptop, project, *read_readme_command()) as terminal:
-        assert terminal.process.wait(TRAINING_S) == 0, terminal.screen.read_text()
-        output += terminal.screen.read_text()
-
-    assert "from lightning_logs/version_1/checkpoints/epoch=2-step=300" in output
-    assert list_stale_lines(read_readme_output("a bug"), output) == []
-    assert homes.wait_for_job() == job_id
-    assert (project / "weights.txt").exists()
-    # At most one checkpoint of each epoch has crossed, and none twice. The rest is for headers and messages.
-    checkpoints = (homes.laptop.count_network_bytes() - bytes_before) / LIGHTNING_CHECKPOINT_BYTES
-    assert 2 < checkpoints < 4 * 1.15

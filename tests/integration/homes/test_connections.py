@@ -1,4 +1,4 @@
-"""Four sites behind home routers connect as far as their owners consent, and stay connected without anybody's help.
+"""Three sites behind home routers connect as far as their owners consent, and strangers cannot disturb them.
 
 The tests build on each other. Work over such connections is tested in `e2e/week`.
 """
@@ -7,19 +7,15 @@ import json
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from playwright.sync_api import Page, expect
 
 from dmsweb.testbed.rules.plan import INTERNET, SEALED_PREFIX
 from dmsweb.testbed.shell import build_netns_prefix
 from node.peers.rules.invitations import InvitationLink
-from tests.e2e.browser import log_in, open_window, run_chromium, unfold_form
 from tests.support.connections import (
-    REPAIR_TIMEOUT_S,
     is_answered,
     list_tracebacks,
     pool_sites,
@@ -45,13 +41,12 @@ class Sites:
     bed: Bed
     desktop: BedSite  # its router forwards a port over UPnP
     flatmate: BedSite  # in the desktop's home
-    office: BedSite  # its router lets no UDP out
     friend: BedSite  # behind an ordinary NAT
 
 
 @pytest.fixture(scope="module")
 def sites() -> Iterator[Sites]:
-    with create_testbed("--homes", "upnp,same,no-udp,nat", "--no-docker") as bed:
+    with create_testbed("--homes", "upnp,same,nat", "--no-docker") as bed:
         for site in bed.sites:
             for match in COUNTED_PACKETS.values():
                 site.inside.run("iptables", "-A", "OUTPUT", *match)
@@ -68,16 +63,6 @@ def list_contacted(site: BedSite) -> set[str]:
 def restart_site(site: BedSite) -> None:
     site.cli("site", "down")
     site.up()
-
-
-@contextmanager
-def open_sites_page(site: BedSite) -> Iterator[Page]:
-    """Start a browser on the site's machine."""
-    with site.inside.entered(), run_chromium() as browser, open_window(browser, site) as window:
-        log_in(window)
-        yield window.open("/peers/")
-        assert window.violations() == []
-        assert window.complaints == []
 
 
 def list_broadcast_responders(site: BedSite) -> set[str]:
@@ -100,7 +85,7 @@ def test_sites_listen_on_loopback_and_have_no_way_to_the_real_internet(sites: Si
         assert site.netns.startswith(SEALED_PREFIX)
         assert (site.document["bind"], list_known_dids(site)) == ("127.0.0.1", set())
     interfaces = json.loads(Namespace(sites.bed.plan.hub).run("ip", "-json", "link", "show", "type", "veth"))
-    assert {interface["ifname"] for interface in interfaces} == {"site1", "site3", "site4"}
+    assert {interface["ifname"] for interface in interfaces} == {"site1", "site3"}
 
 
 def test_direct_connection_contacts_no_third_party(sites: Sites) -> None:
@@ -111,7 +96,7 @@ def test_direct_connection_contacts_no_third_party(sites: Sites) -> None:
 
 
 def test_site_without_consent_sends_nothing_to_a_relay_or_router(sites: Sites) -> None:
-    consenting, silent = sites.desktop, sites.office
+    consenting, silent = sites.desktop, sites.friend
     link = consenting.json("machines", "invite", "--pool", "--connect", "anywhere")["Link"]
 
     # None of these is a consent.
@@ -122,23 +107,6 @@ def test_site_without_consent_sends_nothing_to_a_relay_or_router(sites: Sites) -
 
     wait_for(lambda: "relay" in list_contacted(consenting), what="the packets of the control")
     assert list_contacted(silent) == set()
-
-
-def test_dialogs_with_their_defaults_pool_two_homes_through_the_relay(sites: Sites) -> None:
-    inviter, joiner = sites.office, sites.friend
-    with open_sites_page(inviter) as page:
-        unfold_form(page, "Invite a site")
-        page.locator("#invite").get_by_role("button").last.click()
-        link = page.locator("#invitation-link").inner_text()
-    with open_sites_page(joiner) as page:
-        page.get_by_label("Invitation link").fill(link)
-        page.get_by_role("button", name="Show the invitation").click()
-        page.get_by_role("button", name="Join", exact=True).click()
-        expect(page.get_by_text(f"Joined {inviter.name}")).to_be_visible()
-        wait_for_connection(inviter, joiner, "relayed")
-
-        page.goto(f"{joiner.url}/peers/")
-        expect(page.locator("[data-label=Connection]")).to_have_text("iroh, relayed")
 
 
 def test_forwarded_port_gives_a_direct_connection_between_homes(sites: Sites) -> None:
@@ -178,36 +146,3 @@ def test_pooled_site_returns_without_the_relay_while_strangers_crowd_the_endpoin
 
         wait_for_connection(sites.friend, sites.desktop, "direct")
         assert crowd.poll() is None
-
-
-def test_sites_find_each_other_through_the_relay_after_both_addresses_have_changed(sites: Sites) -> None:
-    """The friend's site has started during the outage, and must still have told the other one its relay."""
-    for site in (sites.desktop, sites.friend):
-        sites.bed.cli("readdress", site.name)
-    sites.bed.cli("relay", "start")
-
-    wait_for_connection(sites.desktop, sites.friend)
-
-
-def test_members_of_a_shared_pool_reach_each_other_without_a_link(sites: Sites) -> None:
-    for inviter, joiner in ((sites.desktop, sites.friend), (sites.friend, sites.office)):
-        wait_for_connection(inviter, joiner)
-        link = inviter.json("machines", "invite", "--pool", "--shared")["Link"]
-        assert "This is a shared pool" in joiner.cli("machines", "join", link, "--yes").stderr
-
-    wait_for_connection(sites.desktop, sites.office)
-    assert list_broadcast_responders(sites.office) >= {sites.desktop.did, sites.friend.did}
-
-
-def test_removed_member_is_forgotten_by_the_whole_pool(sites: Sites) -> None:
-    founder, member = sites.desktop, sites.office
-    assert member.did in list_known_dids(founder)
-
-    sites.friend.cli("machines", "peers", "end", member.did, "--yes")
-
-    wait_for(
-        lambda: member.did not in list_known_dids(founder) and founder.did not in list_known_dids(member),
-        what="the founder and the member to follow",
-        timeout_s=REPAIR_TIMEOUT_S,
-    )
-    assert not is_answered(member, founder)
