@@ -119,13 +119,6 @@ class MachineNetwork:
         """Restore all links."""
         self._change(LinkConditions())
 
-    def readdress(self, machine: Machine) -> None:
-        """Give a machine, or its router, another public address. A second call gives the first one back."""
-        self.plan = network.readdress(self.plan, machine.plan)
-        for member, layout in zip(self.machines, self.plan.machines, strict=True):
-            member.plan = layout
-        self._change(self.links)
-
     def _change(self, links: LinkConditions) -> None:
         self.links = links
         network.apply_link_rules(self.plan, links)
