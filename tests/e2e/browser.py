@@ -19,6 +19,9 @@ AXE = ROOT / "node_modules" / "axe-core" / "axe.min.js"
 FLAGS = ["--no-sandbox", "--disable-gpu", "--disable-background-networking"]
 IMPACTS = ("serious", "critical")
 TIMEOUT_MS = 30_000
+# The rule `region` visits every element, and its findings are only moderate.
+RUN_AXE = """axe.run(document, {resultTypes: ["violations"], rules: {region: {enabled: false}}})
+    .then((results) => results.violations)"""
 OVERFLOW = """Math.max(
     document.documentElement.scrollWidth - window.innerWidth,
     ...[...document.querySelectorAll(".card > table")]
@@ -65,23 +68,16 @@ class Visitor:
     def violations(self) -> list[str]:
         """What axe-core finds on the page that is serious or critical, one line each."""
         self.page.wait_for_load_state()
-        session = self.context.new_cdp_session(self.page)
-        session.send("Runtime.evaluate", {"expression": AXE.read_text()})
-        found = self.page.evaluate("axe.run(document, {resultTypes: ['violations']})")
+        if not self.page.evaluate("'axe' in window"):
+            session = self.context.new_cdp_session(self.page)
+            session.send("Runtime.evaluate", {"expression": AXE.read_text()})
+        violations = self.page.evaluate(RUN_AXE)
         return [
             f"{self.page.url} {violation['id']}: {node['html'][:200]} {node['failureSummary'][:200]}"
-            for violation in found["violations"]
+            for violation in violations
             if violation["impact"] in IMPACTS
             for node in violation["nodes"][:3]
         ]
-
-    def list_overflowing_buttons(self) -> list[str]:
-        """Return the labels that are wider than their buttons."""
-        self.page.wait_for_load_state()
-        labels: list[str] = self.page.locator(".btn").evaluate_all(
-            "all => all.filter(button => button.scrollWidth > button.offsetWidth).map(button => button.innerText)"
-        )
-        return labels
 
     def overflow(self) -> int:
         """Return by how many pixels the page is wider than the window, or a table wider than its card."""

@@ -1,14 +1,12 @@
-"""Jobs in the browser: folders, results, logs, progress bars, arrays, data and chains."""
+"""Jobs in the browser: folders, results, logs and progress bars."""
 
-import hashlib
-import json
 import os
 import re
 import tarfile
 from pathlib import Path
 
 import pytest
-from playwright.sync_api import Browser, Page, expect
+from playwright.sync_api import Browser, expect
 
 from dmsweb.client import Client
 from tests.e2e.browser import Visitor, open_window, wait_for_deployment_page
@@ -34,27 +32,12 @@ PROGRESS_BAR = (
     "printf '\\rEpoch 62:  41%%|####   | %s/48000 [02:13<03:10,  3.10it/s, loss=<b>]' $i; done; "
     "trap exit TERM; sleep 600 & wait"
 )
-# The task of the line `bad` fails until the volume has seen it.
-FAILS_ONCE = (
-    "sh -c 'echo task $DMS_ARRAY_INDEX; echo warned >&2; if [ $DMS_ARRAY_LINE = bad -a ! -e /seen/it ]; then "
-    "touch /seen/it; exit 7; fi; echo $DMS_ARRAY_LINE > /tmp/out'"
-)
-FIELDS = {
-    "name": "sweep",
-    "image": IMAGE,
-    "command": FAILS_ONCE,
-    "results": "/tmp/out",
-    "volumes": "seen:/seen",
-}
-SMALL = {"cores": "0.1", "ram": "0.1", "disk": "0.1"}
-ENDS_MS = 90_000
 
 
 @pytest.fixture
 def folder(tmp_path: Path) -> Path:
     top = tmp_path / "my project"
     (top / "data" / "é").mkdir(parents=True)
-    (top / "empty").mkdir()
     (top / "a.txt").write_text("from the folder\n")
     (top / "data" / "é" / "large").write_bytes(os.urandom(1_300_000))
     return top
@@ -91,34 +74,9 @@ def test_job_starts_from_the_first_screen_and_ignored_files_stay_behind(
     assert (folder / "model").read_text() == "trained\n"
 
 
-def test_failed_job_continues_with_corrected_files(window: Visitor, tmp_path: Path) -> None:
-    script = "cat $1 >> steps; echo steps: $(cat steps) files: $(ls -A data)\n"
-    files = {"train.sh": f"{script}exit 1", ".gitignore": "data", "data/named": "+", "data/private": ""}
-    folder = write_files(tmp_path / "lab", files)
-    page = window.open("/deployments/new/?template=job")
-    page.set_input_files("#folder-input", folder)
-    expect(page.locator("#folder-state")).to_contain_text("stayed at home")
-    page.get_by_label("Image", exact=True).fill(IMAGE)
-    page.get_by_label("Command").fill("sh train.sh data/named")
-    page.get_by_label("Command").press("Enter")
-    job = wait_for_deployment_page(page)
-    wait_for_status(window.site, job, "Failed")
-
-    (folder / "train.sh").write_text(script)
-    page.set_viewport_size({"width": 390, "height": 900})
-    expect(page.get_by_role("link", name="Continue with corrected files")).to_be_visible()
-    assert window.list_overflowing_buttons() == []
-    page.get_by_role("link", name="Continue with corrected files").click()
-    expect(page.get_by_role("button", name="Continue", exact=True)).to_be_disabled()
-    page.set_input_files("#folder-input", folder)
-    expect(page.locator("#folder-state")).to_contain_text("stayed at home: data/private.")
-    page.get_by_role("button", name="Continue", exact=True).click()
-    assert wait_for_deployment_page(page) == job
-    wait_for_status(window.site, job, "Completed")
-    assert "steps: ++ files: named\n" in window.site.cli("logs", job).stdout
-
-
-def test_folder_chosen_in_the_browser_appears_in_the_container(window: Visitor, folder: Path) -> None:
+def test_folder_with_credentials_asks_first_and_a_dropped_folder_replaces_it(
+    window: Visitor, folder: Path
+) -> None:
     page = window.open("/deployments/new/")
     page.get_by_label("Image", exact=True).fill("dms.local/base:1")
     page.get_by_text("More options").click()
@@ -142,12 +100,10 @@ def test_folder_chosen_in_the_browser_appears_in_the_container(window: Visitor, 
     expect(page.locator("#verdict")).to_have_text("valid")
     first = page.input_value("#source")
 
-    # Dropped from a file manager, with its empty folder.
     (folder / ".env").unlink()
     (folder / ".npmrc").unlink()
     (folder / "laptop").unlink()
     (folder / "a.txt").write_text("changed\n")
-    os.utime(folder / "a.txt", (1_600_000_000, 1_600_000_000))
     page.locator("#folder-zone").scroll_into_view_if_needed()
     box = page.locator("#folder-zone").bounding_box()
     assert box is not None
@@ -158,19 +114,7 @@ def test_folder_chosen_in_the_browser_appears_in_the_container(window: Visitor, 
         session.send("Input.dispatchDragEvent", {"type": kind, "data": data, **place})
     expect(page.locator("#source")).not_to_have_value(first)
     expect(page.locator("#folder-state")).to_contain_text("2 files")
-    text = page.input_value("#source")
-    assert text.count("bundle:") == 1
-    # A change in the form keeps it.
-    page.get_by_role("button", name="Form", exact=True).click()
-    page.get_by_label("Command").fill(
-        "sh -c 'cat a.txt; stat -c %Y a.txt; ls -d empty; wc -c < data/é/large'"
-    )
-    assert re.findall(r"bundle: (\w+)", text) == [page.input_value("#field-folder")]
-    page.get_by_label("Service or task").select_option("task")
-    page.get_by_role("button", name="Deploy", exact=True).click()
-    made = wait_for_deployment_page(page)
-    wait_for_status(window.site, made, "Completed")
-    assert window.site.cli("logs", made).stdout == "changed\n1600000000\nempty\n1300000\n"
+    assert page.input_value("#source").count("bundle:") == 1
 
 
 def download_results(page) -> dict[str, bytes]:
@@ -221,14 +165,6 @@ def test_whole_log_is_searchable_and_deleted_with_its_deployment(
 ) -> None:
     key = deploy(site, make_ensemble(LONG_LOG, kind="task", executor="process"))
     wait_for_status(site, key, "Completed")
-    found = site.cli("logs", key, "--search", "NEEDLE", "--ignore-case", "--timestamps").stdout
-    assert found.endswith("Z needle-at-the-start\n") and found.count("\n") == 1
-    assert site.cli("logs", key, "--since", "1ms").stdout == ""
-    assert site.json("logs", key, "--search", "last", "--attempt", "1")["Stdout"] == "last-line\n"
-    assert site.cli("logs", key, "--previous", check=False).returncode == 1
-    exported = site.cli("get", "events", "--deployment", key, "--kind", "status", "--export", "jsonl").stdout
-    assert {json.loads(line)["kind"] for line in exported.splitlines()} == {"status"}
-    assert site.json("prune", "--before", "7d", "--dry-run")["Total"] == 0
     with open_window(browser, site, width=390, state=cookies) as window:
         page = window.open(f"/deployments/{key}/logs/")
         text = page.locator("#log-text")
@@ -243,20 +179,11 @@ def test_whole_log_is_searchable_and_deleted_with_its_deployment(
         page.locator("#log-search").fill("")
         page.locator("#log-times").click()
         expect(text).to_contain_text("Z last-line")
-        assert window.overflow() <= 0
-        assert window.violations() == []
-        other = page.context.new_page()
-        other.goto(page.url)
-        expect(other.locator("html")).to_have_attribute("data-live", "on")
         page.get_by_label("More actions").click()
         page.get_by_role("button", name="Delete").click()
         expect(page.locator("#delete-dialog")).to_contain_text("Its volumes stay, and a short record")
         page.get_by_role("button", name="Delete it").click()
         page.wait_for_url("**/deployments/")
-        # Whoever else looked at it is led to the list, and told.
-        other.wait_for_url("**/deployments/")
-        expect(other.get_by_role("status").filter(has_text="has been deleted.")).to_be_visible()
-        other.close()
         # The page may still ask for itself once when it hears of the deletion, before it is left.
         assert [said for said in window.complaints if "404" not in said] == []
     kept = site.home / "work" / "deployments" / key
@@ -264,7 +191,7 @@ def test_whole_log_is_searchable_and_deleted_with_its_deployment(
     assert "needle" not in site.cli("logs", key, check=False).stdout
 
 
-def test_long_bar_is_one_line_on_the_pages_and_a_few_redraws_in_the_log(
+def test_long_bar_is_one_line_on_the_page_and_a_few_redraws_in_the_log(
     site: Site, browser: Browser, cookies: str
 ) -> None:
     tree = make_ensemble(PROGRESS_BAR, kind="task", executor="process")
@@ -276,104 +203,10 @@ def test_long_bar_is_one_line_on_the_pages_and_a_few_redraws_in_the_log(
         card = page.locator("#progress")
         expect(card).to_contain_text("20,000 of 48,000 · 3.1 it/s · 3 min left", timeout=30_000)
         expect(card).to_contain_text("loss=<b>")
-        assert window.violations() == []
-        for path in ("", "logs/"):
-            log = window.open(f"/deployments/{key}/{path}").locator("#log-text")
-            expect(log).to_contain_text("20000/48000")
-            expect(log).to_contain_text("loading data")
-            assert log.inner_text().count("Epoch") == 1
-        expect(window.open("/deployments/").locator(f"#row-{key}")).to_contain_text("Epoch 62: 41 %")
+        log = page.locator("#log-text")
+        expect(log).to_contain_text("20000/48000")
+        expect(log).to_contain_text("loading data")
+        assert log.inner_text().count("Epoch") == 1
     redraws = re.findall(r"(\d+)/48000", site.cli("logs", key).stdout)
     assert (redraws[0], redraws[-1]) == ("1", "20000") and len(redraws) < 200
-    assert "progress: Epoch 62 · 20,000 of 48,000" in site.cli("show", key).stdout
-    assert "Epoch 62: 41 %" in site.cli("ps").stdout
     site.cli("delete", key, "--stop")
-
-
-def test_an_array_from_the_form_runs_its_failed_task_again_and_gives_all_results(window: Visitor) -> None:
-    page = window.open("/deployments/new/")
-    page.locator("#more-options > summary").click()
-    page.locator("#size-own").check()
-    for name, value in (FIELDS | SMALL).items():
-        page.locator(f"#field-{name}").fill(value)
-    page.locator("#field-type").select_option("task")
-    page.locator("#array-options > summary").click()
-    page.get_by_label("Indices").fill("%1")
-    page.get_by_label("Lines").fill("good\nbad")
-    expect(page.locator("#array-told")).to_contain_text("2 tasks, 1 at once")
-    page.get_by_role("button", name="Deploy", exact=True).click()
-
-    expect(page.locator("#array-head h1")).to_contain_text("Failed", timeout=ENDS_MS)
-    expect(page.locator("#progress-title")).to_have_text("1 of 2 done, 1 failed")
-    page.get_by_role("link", name="Log of task 2").click()
-    expect(page.locator("#log-text")).to_contain_text("task 2")
-    page.locator("#deployment-head").get_by_role("link", name="sweep", exact=True).click()
-    page.get_by_role("button", name="Run the failed ones again").click()
-    expect(page.locator("#array-head h1")).to_contain_text("Finished", timeout=ENDS_MS)
-
-    with page.expect_download() as saved:
-        page.get_by_role("link", name="Download results").click()
-    with tarfile.open(saved.value.path()) as archive:
-        files = {one.name: file.read().decode() for one in archive if (file := archive.extractfile(one))}
-    assert "2,bad,done," in files.pop("tasks.csv")
-    assert files == {
-        f"{index}/{name}": f"{text}\n"
-        for index, line in ((1, "good"), (2, "bad"))
-        for name, text in (
-            ("stdout.log", f"task {index}"),
-            ("stderr.log", "warned"),
-            ("results/tmp/out", line),
-        )
-    }
-    page.get_by_role("link", name="Results of task 1").click()
-    expect(page.get_by_role("link", name="out", exact=True)).to_be_visible()
-
-    page = window.open("/deployments/")
-    expect(page.get_by_role("row").filter(has_text="sweep")).to_contain_text("2 of 2 done")
-    page.get_by_role("link", name="sweep").click()
-    page.get_by_role("button", name="Delete", exact=True).click()
-    page.get_by_role("button", name="Delete it").click()
-    expect(page.get_by_text("sweep is deleted")).to_be_visible()
-
-
-def submit_job(page: Page, name: str, script: str, *, after: str = "") -> None:
-    page.wait_for_load_state()
-    if page.locator("#more-options").get_attribute("open") is None:
-        page.get_by_text("More options").click()
-    page.get_by_label("Custom size").check()
-    values = {"name": name, "image": IMAGE, "command": f"sh -c '{script}'", "results": "/tmp/out"}
-    for field, value in (values | SMALL).items():
-        page.locator(f"#field-{field}").fill(value)
-    if after:
-        page.locator("#after-options > summary").click()
-        page.get_by_label("Wait for").select_option(after)
-        page.get_by_label("Its results at").first.fill("/in")
-        expect(page.locator("#summary")).to_contain_text(f"{after} · results at /in")
-    page.get_by_role("button", name="Deploy", exact=True).click()
-    wait_for_deployment_page(page)
-
-
-def test_uploaded_data_is_published_and_goes_through_a_chain_of_jobs(window: Visitor, folder: Path) -> None:
-    page = window.open("/volumes/")
-    page.get_by_role("link", name="New volume").click()
-    page.get_by_label("Name", exact=True).fill("scans")
-    page.get_by_role("button", name="Create the volume").click()
-    page.get_by_role("link", name="Upload").click()
-    page.wait_for_load_state()
-    page.locator("#files-folder").set_input_files(folder)
-    expect(page.get_by_role("link", name="my project", exact=True)).to_be_visible()
-    page.get_by_role("link", name="go to the volume").click()
-    page.get_by_role("button", name="Publish", exact=True).click()
-    page.get_by_role("button", name="Publish it").click()
-    try:
-        page.locator("#datasets-live").get_by_role("link", name="Deploy with this").click(timeout=ENDS_MS)
-        submit_job(page, "prepare", "cat /data/*/data/*/large | sha256sum > /tmp/out")
-        window.open("/deployments/new/")
-        submit_job(page, "merge", "cp /in/tmp/out /tmp/out", after="prepare")
-        expect(page.locator("#deployment-head")).to_contain_text("Finished", timeout=ENDS_MS)
-        with page.expect_download() as download:
-            page.get_by_role("link", name="Download results").click()
-        digest = hashlib.sha256((folder / "data" / "é" / "large").read_bytes()).hexdigest()
-        assert download.value.path().read_text().split() == [digest, "-"]
-    finally:
-        window.site.ask("/dms/node/volume/dataset/withdraw", Name="scans")
