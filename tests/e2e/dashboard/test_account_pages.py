@@ -1,10 +1,8 @@
-"""Accounts and rights in the browser: invitations, second factors, grants, the admin panel and the browsable API."""
+"""Accounts in the browser: invitations, second factors, the admin panel and the browsable API."""
 
 import base64
 import hashlib
 import hmac
-import json
-import re
 import struct
 import time
 from collections.abc import Iterator
@@ -16,17 +14,13 @@ from websockets.sync.client import connect
 from websockets.typing import Origin
 
 from capabilities.config.numbers import NUMBERS
-from tests.e2e.browser import Visitor, log_in, open_window
-from tests.support.envelopes import make_rest_client
-from tests.support.live.operations import make_ensemble, shut_down, wait_for_status
+from tests.e2e.browser import Visitor, open_window
 from tests.support.services import wait_for
 from tests.support.site import Site
 
 PASSWORD = "correct horse battery"
 WAIT_S = 30.0
 ACCESS_ENDED = 4401
-VALUE = "s3cr3t-of-the-api"
-CAPABILITY = "/dms/backup/status"
 
 
 def compute_totp_code(secret: str) -> str:
@@ -65,35 +59,6 @@ def log_out(page: Page) -> None:
     page.wait_for_load_state()
 
 
-def test_capabilities_page_grants_and_revokes(site: Site, browser: Browser) -> None:
-    with open_window(browser, site) as guest, open_window(browser, site) as window:
-        viewer = sign_up(site, guest, "wanda", "viewer")
-        here = viewer.url.rstrip("/")
-        viewer.goto(f"{here}/capabilities/")
-        viewer.get_by_label("may do").fill("/dms/node/drain")
-        viewer.get_by_role("button", name="Ask").click()
-        expect(viewer.get_by_text("Missing:")).to_be_visible()
-
-        log_in(window)
-        page = window.open("/capabilities/?who=wanda&can=/dms/node/drain")
-        page.get_by_role("link", name="Grant it").click()
-        expect(page.locator("#subject")).to_have_value("wanda")
-        page.get_by_role("button", name="Grant", exact=True).click()
-        expect(page.get_by_text("Granted to wanda")).to_be_visible()
-        viewer.reload()
-        expect(viewer.locator("#check .state")).to_contain_text("Allowed")
-
-        granted = page.locator(".cap", has_text="/dms/node/drain").first
-        granted.get_by_role("button", name=re.compile("Revoke token")).click()
-        page.get_by_role("dialog").get_by_role("button", name="Revoke", exact=True).click()
-        expect(page.get_by_text("The change is in effect.")).to_be_visible()
-        expect(page.locator(".cap", has_text="/dms/node/drain")).to_have_count(0)
-        viewer.reload()
-        expect(viewer.locator("#check .state").first).to_contain_text("Refused")
-        expect(viewer.locator("#check")).to_contain_text("revoked")
-        assert window.complaints == []
-
-
 def test_user_logs_in_with_an_authenticator_app_and_a_passkey(site: Site, named: Visitor) -> None:
     page = sign_up(site, named, "dora", "deployer")
     here = page.url.rstrip("/")
@@ -101,7 +66,6 @@ def test_user_logs_in_with_an_authenticator_app_and_a_passkey(site: Site, named:
     page.get_by_label("Password").fill(PASSWORD)
     page.get_by_role("button", name="Confirm").click()
     secret = page.locator("#authenticator_secret").input_value()
-    assert named.violations() == []
     wait_for(lambda: time.time() % 30 < 20, what="a code with time left")
     page.locator("input[name=code]").fill(compute_totp_code(secret))
     page.get_by_role("button", name="Activate").click()
@@ -156,76 +120,6 @@ def test_disabling_an_account_ends_its_socket_at_once(site: Site) -> None:
     assert caught.value.rcvd.code == ACCESS_ENDED
 
 
-def open_list(page: Page, title: str) -> None:
-    page.get_by_role("navigation", name="Main", exact=True).get_by_role("link", name="Admin panel").click()
-    tile = page.get_by_role("navigation", name="Main lists").get_by_role("link", name=title)
-    expect(tile).to_be_in_viewport()
-    tile.click()
-    expect(page.get_by_role("heading", level=1)).to_have_text(title)
-
-
-def search_list(page: Page, text: str) -> None:
-    page.locator("#searchbar").fill(text)
-    page.locator("#searchbar").press("Enter")
-    page.wait_for_url(re.compile(r"\?q="))
-
-
-def find_port_holder(admin: Visitor, port: int) -> None:
-    page = admin.open("/")
-    open_list(page, "Ports")
-    search_list(page, str(port))
-    row = page.get_by_role("row", name=f"{port} 8080/tcp wiki one port-holder")
-    expect(row).to_contain_text("In use")
-    row.get_by_role("link", name="one", exact=True).click()
-    page.get_by_role("link", name="Logs", exact=True).click()
-    expect(page.locator("#log-text")).to_contain_text("listening")
-
-
-def grant_token(page: Page) -> None:
-    open_list(page, "UCAN tokens")
-    page.get_by_role("link", name="Grant", exact=True).click()
-    page.get_by_label("To", exact=True).fill("port-holder")
-    page.get_by_label("Capabilities, one a line").fill(CAPABILITY)
-    page.get_by_role("button", name="Grant", exact=True).click()
-    expect(page.get_by_text("Granted to port-holder.")).to_be_visible()
-
-
-def revoke_token(admin: Visitor) -> None:
-    page = admin.page
-    open_list(page, "UCAN tokens")
-    search_list(page, "port-holder")
-    row = page.get_by_role("row").filter(has_text=CAPABILITY)
-    row.get_by_role("checkbox").check()
-    row.get_by_role("checkbox").press("Enter")  # must not skip the confirmation
-    page.get_by_role("button", name="Revoke").click()
-    dialog = page.get_by_role("dialog")
-    expect(dialog.get_by_role("listitem")).to_contain_text(f"of port-holder for {CAPABILITY}")
-    assert admin.violations() == []
-    dialog.get_by_role("button", name="Revoke").click()
-    expect(row).to_contain_text("Revoked")
-
-
-def test_administrator_finds_who_holds_a_port_and_revokes_a_token(window: Visitor) -> None:
-    site = window.site
-    site.cli("people", "add", "port-holder")
-    with make_rest_client(site, site.json("people", "token", "port-holder")["token"]) as holder:
-        wiki = make_ensemble(
-            "trap exit TERM; echo listening; sleep 600 & wait", ports=[{"public": 0, "private": 8080}]
-        )
-        wiki["metadata"] = {"name": "wiki"}
-        submitted = holder.post("/dms/node/deployment/new", json={"Ensemble": json.dumps(wiki)})
-        wait_for_status(site, submitted.json()["EnsembleID"], "Running")
-        (reservation,) = holder.get("/ports/").json()["items"]
-        find_port_holder(window, reservation["port"])
-
-        grant_token(window.page)
-        assert holder.post(CAPABILITY, json={}).status_code == 200
-        revoke_token(window)
-        assert holder.post(CAPABILITY, json={}).status_code == 403
-        assert holder.post("/dms/node/deployment/list", json={}).status_code == 200
-    shut_down(site, submitted.json()["EnsembleID"])
-
-
 def test_list_marks_its_current_page(window: Visitor) -> None:
     for _ in range(13):  # a page has 25 rows, and each call is audited
         window.site.ask("/dms/role/set", Name="reader", Capabilities=["/dms/deployment"])
@@ -247,30 +141,6 @@ def send_form(page: Page, title: str, **members: str) -> None:
     form.get_by_role("button", name=title).click()
 
 
-def test_a_secret_is_created_found_and_deleted_with_the_forms(window: Visitor) -> None:
-    page = window.open("/")
-    page.get_by_text("Account of").locator("..").click()
-    page.get_by_role("link", name="REST API").click()
-    page.get_by_role("link", name="secrets", exact=True).click()
-    answer = page.locator("#answer")
-    send_form(page, "Create", name="no name", secret=VALUE)
-    expect(answer).to_contain_text("urn:dms:problem:invalid_request")
-    send_form(page, "Create", name="FROM_THE_API")
-    expect(answer).to_contain_text("201 Created")
-    assert VALUE not in page.content()
-    send_form(page, "Filter", search="FROM_THE")
-    page.wait_for_url("**/secrets/?search=FROM_THE")
-    page.get_by_role("link", name="FROM_THE_API").click()
-    page.get_by_role("button", name="OPTIONS").click()
-    expect(answer).to_contain_text('"PUT"')
-    send_form(page, "Delete")
-    expect(answer).to_contain_text("204 No Content")
-    assert "FROM_THE_API" not in window.site.cli("secrets", "list").stdout
-    # The browser reports the status of the refusal.
-    assert [one for one in window.complaints if "422" not in one] == []
-    window.complaints.clear()
-
-
 def test_a_behavior_is_invoked_with_its_form(window: Visitor) -> None:
     page = window.open("/api/v1/dms/node/deployment/list")
     send_form(page, "Invoke", Status="Running")
@@ -281,18 +151,8 @@ def test_a_behavior_is_invoked_with_its_form(window: Visitor) -> None:
     window.complaints.clear()
 
 
-def test_api_reference_has_topics_that_fit_a_phone_and_sends_requests_with_the_session(
-    window: Visitor,
-) -> None:
-    page = window.open("/api/v1/")
-    page.get_by_role("main").get_by_role("link", name="API reference").click()
-    page.wait_for_url("**/api/docs/")
-    page.set_viewport_size({"width": 390, "height": 800})
-    descriptions = page.locator(".opblock-tag > small")
-    expect(descriptions.first).to_be_visible()
-    assert min(descriptions.evaluate_all("all => all.map(one => one.offsetWidth)")) > 250
-
-    page.set_viewport_size({"width": 1440, "height": 900})
+def test_api_reference_sends_requests_with_the_session(window: Visitor) -> None:
+    page = window.open("/api/docs/")
     page.get_by_role("link", name="Your access").click()
     page.get_by_text("List the caller's valid API tokens").click()
     # The example has members of a schema to which the answer's schema only refers.

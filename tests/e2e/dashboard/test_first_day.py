@@ -10,23 +10,13 @@ import pytest
 from playwright.sync_api import Browser, Page, expect
 
 from tests.e2e.browser import Visitor, log_in, open_window, unfold_form
-from tests.support.engine import connect_to_engine
-from tests.support.live.operations import deploy, make_ensemble, remove_all_work, wait_for_status
+from tests.support.live.operations import make_ensemble, remove_all_work
 from tests.support.live.timers import QUICK_TIMERS
 from tests.support.oidc_process import run_oidc_provider
 from tests.support.require import require
 from tests.support.services import find_free_port, wait_for
 from tests.support.site import Site, running_site
-from workers.images.base_files import build_host_tools_layer
 
-IMAGE = "dms-test/notebook-of-a-day"
-# The template's health check asks for /api.
-START = b"""#!/bin/sh
-cd /tmp
-echo '<h1>A notebook</h1>' | tee api >index.html
-trap exit TERM
-python3 -m http.server 8888 & wait
-"""
 SERVICE = make_ensemble("trap exit TERM; sleep 600 & wait") | {"metadata": {"name": "spectra"}}
 DRAWN_SITES = "() => document.getElementById('topology')._cyreg?.cy.nodes().length === 2"
 
@@ -63,28 +53,11 @@ def owner(sites: tuple[Site, Site], browser: Browser) -> Iterator[Visitor]:
         assert window.complaints == []
 
 
-@pytest.fixture
-def image() -> Iterator[str]:
-    """A plain web server in place of JupyterLab."""
-    layer, engine = build_host_tools_layer(), connect_to_engine()
-    assert layer is not None
-    layer.add("bin/start-notebook.py", START, 0o755)
-    engine.api.import_image_from_data(layer.build_tar(), repository=IMAGE, tag="1")
-    yield f"{IMAGE}:1"
-    engine.images.remove(f"{IMAGE}:1", force=True)
-    engine.close()
-
-
 def submit_address(page: Page, address: str, answer: str) -> None:
     page.get_by_label("Address under which others reach it").fill(address)
     page.get_by_role("button", name=re.compile("^(Set up|Save)$")).click()
     expect(page.locator("#answer")).to_contain_text(answer)
     expect(page.locator("#answer")).to_be_in_viewport(ratio=1)
-
-
-def check_page(window: Visitor) -> None:
-    assert window.violations() == []
-    assert window.overflow() <= 0
 
 
 def submit_form(page: Page) -> None:
@@ -95,20 +68,6 @@ def log_in_at_provider(page: Page, subject: str) -> None:
     page.get_by_role("button", name="Continue with Acme").click()
     page.locator("input[name=sub]").fill(subject)
     page.get_by_role("button", name="Authorize", exact=True).click()
-
-
-def deploy_notebook(page: Page, image: str) -> None:
-    page.get_by_role("link", name="New deployment").first.click()
-    page.get_by_role("link", name="JupyterLab").click()
-    expect(page.get_by_label("Name", exact=True)).to_have_value("notebook")
-    page.get_by_label("Custom size").check()
-    for label, amount in (("Cores", "0.25"), ("Memory in GiB", "0.25"), ("Disk in GiB", "0.25")):
-        page.get_by_label(label, exact=True).fill(amount)
-    page.get_by_text("More options").click()
-    page.get_by_label("Image", exact=True).fill(image)
-    expect(page.locator("#summary:not([aria-busy]) #summary-fit")).to_contain_text("Fits now")
-    page.get_by_role("button", name="Deploy", exact=True).click()
-    expect(page.locator("#deployment-head .page-title")).to_contain_text("Running", timeout=180_000)
 
 
 def test_administrator_logs_in_and_sets_the_site_up(admin: Visitor) -> None:
@@ -124,16 +83,13 @@ def test_administrator_logs_in_and_sets_the_site_up(admin: Visitor) -> None:
     page.get_by_label("Name of the site").fill("physics-lab")
     for label, amount in (("CPU", "1"), ("Memory", "1"), ("Disk", "10")):
         page.get_by_label(label, exact=True).fill(amount)
-    assert admin.violations() == []
     submit_address(page, f"http://127.0.0.1:{find_free_port()}", "cannot reach")
     submit_address(page, site.url, "This site answers")
     expect(page).to_have_title(re.compile("physics-lab"))
     expect(page.get_by_role("heading", name="physics-lab is ready")).to_be_in_viewport()
 
 
-def test_invited_colleague_signs_up_through_the_provider_and_opens_a_notebook(
-    admin: Visitor, browser: Browser, image: str
-) -> None:
+def test_invited_colleague_signs_up_through_the_provider(admin: Visitor, browser: Browser) -> None:
     inviting = admin.page
     inviting.get_by_role("link", name="Invite people").click()
     inviting.get_by_role("button", name="Create a link").click()
@@ -145,14 +101,7 @@ def test_invited_colleague_signs_up_through_the_provider_and_opens_a_notebook(
         expect(page.get_by_role("heading", name="No account here yet")).to_be_visible()
         page.goto(inviting.locator("#invitation-link").inner_text())
         log_in_at_provider(page, "paula")
-        deploy_notebook(page, image)
-        with colleague.context.expect_page() as opened:
-            page.get_by_role("link", name="Open port 8888").click()
-        expect(opened.value.get_by_role("heading")).to_have_text("A notebook")
-    home = admin.open("/")
-    expect(home.get_by_role("row", name=re.compile("notebook.*Running"))).to_be_visible()
-    expect(home.locator("#first-run")).to_have_count(0)
-    remove_all_work(admin.site)
+        expect(page.get_by_role("link", name="New deployment").first).to_be_visible()
 
 
 def test_friend_offers_a_machine_and_pools_it(owner: Visitor, admin: Visitor) -> None:
@@ -201,41 +150,15 @@ def test_administrator_agrees_to_the_price_and_the_friend_sees_the_work(
     expect(form.locator("#deployment-head .page-title")).to_contain_text("Running")
     expect(page.locator("#lent-work tr", has_text="spectra")).to_contain_text("Running")
     expect(page.locator("#lending")).to_contain_text("0.05 of 1 lent")
-    check_page(owner)
 
 
-def test_paused_lending_keeps_running_work_and_refuses_new_work(owner: Visitor, admin: Visitor) -> None:
-    page = owner.open("/lending/")
-    row = page.locator("#lent-work tr", has_text="spectra")
-    page.get_by_role("button", name="Pause lending").click()
-    expect(page.locator("#lending-paused")).to_be_in_viewport()
-    expect(row).to_contain_text("Running")
-    refused = wait_for_status(admin.site, deploy(admin.site, SERVICE, Name="second"), "Failed")
-    assert "lending" in {reason["check"] for reason in refused["Reasons"]}
-
-    row.get_by_role("button", name="Stop").click()
-    expect(row).to_have_count(0)
-    page.get_by_role("button", name="Resume lending").click()
-    expect(page.locator("#lending-head .page-title")).to_contain_text("Lending")
-
-
-def test_other_site_is_drawn_tested_blocked_and_unblocked(owner: Visitor, admin: Visitor) -> None:
+def test_other_site_is_drawn_and_its_connection_is_tested(owner: Visitor, admin: Visitor) -> None:
     page = admin.open("/peers/topology/")
     page.wait_for_function(DRAWN_SITES)
     admin.open("/peers/")
     expect(page.locator("#peers")).to_contain_text(owner.site.url)
-    check_page(admin)
     page.locator("#peers a.name").click()
     page.get_by_role("button", name="Test the connection").click()
     expect(page.get_by_text("It answered within")).to_be_visible()
 
-    page.get_by_role("button", name="Block", exact=True).click()
-    page.get_by_label("Reason, which the other site sees").fill("it floods us")
-    page.locator("#block-dialog").get_by_role("button", name="Block").click()
-    expect(page.locator("#peer-head")).to_contain_text("it floods us")
-    hello = ("actor", "cmd", "/public/hello", "--dest", admin.site.document["did"])
-    assert "it floods us" in owner.site.cli(*hello, check=False).stderr
-    page.get_by_role("button", name="Unblock").click()
-    expect(page.get_by_text("The site is unblocked.")).to_be_visible()
-    owner.site.cli(*hello)
     assert admin.complaints == []

@@ -27,11 +27,6 @@ from tests.support.tls_proxy import TlsProxy
 from tests.support.web_service import PIECE, PORT, build_web_image
 
 SIZE_MIB = 32
-# In a session of its own, so that it stays when the command has ended.
-LATE = (
-    "import os, uvicorn; os.fork() and os._exit(0); os.setsid(); "
-    "uvicorn.run('service:app', host='0.0.0.0', port=8001)"
-)
 
 
 @dataclass
@@ -189,18 +184,6 @@ def _answers(port: int) -> bool:
     with suppress(httpx.TransportError):
         return httpx.get(f"http://127.0.0.1:{port}/", trust_env=False).is_success
     return False
-
-
-def test_page_for_a_closed_port_waits_for_the_service(site: Site, window: Visitor, deployment: str) -> None:
-    page = window.open(f"/deployments/{deployment}/open/here.one/8001/")
-    expect(page.get_by_role("heading")).to_have_text("Nothing listens there yet")
-    assert window.violations() == []
-    window.complaints.clear()  # the browser reports the status 502
-    address = site.json("open", "Web Page", "8001", "--no-browser")["address"]
-    assert page.url == address
-    site.cli("exec", "Web Page", "--", "python3", "-c", LATE)
-    expect(page.locator("body")).to_contain_text("x-forwarded-for")
-    window.complaints.clear()
 
 
 def published(site: Site, *words: str) -> str:

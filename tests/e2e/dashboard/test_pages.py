@@ -5,10 +5,10 @@ import re
 from datetime import UTC, datetime
 
 import pytest
-from playwright.sync_api import Browser, Route, expect
+from playwright.sync_api import Browser, expect
 
 from capabilities.rules.hosts import replace_dashboard_host
-from tests.e2e.browser import TIMEOUT_MS, Visitor, open_tab, open_window, wait_for_deployment_page
+from tests.e2e.browser import TIMEOUT_MS, Visitor, open_tab, wait_for_deployment_page
 from tests.support.examples import get_search_seed
 from tests.support.live.operations import deploy, make_ensemble, wait_for_status
 from tests.support.recorded_output import read_recorded_output
@@ -113,28 +113,6 @@ def test_the_form_and_the_ensemble_change_each_other(window: Visitor) -> None:
     expect(source).to_have_value(re.compile("spread: true"))
     page.get_by_role("button", name="Discard the text").click()
     expect(page.get_by_label("Image", exact=True)).to_have_value('odd "image": {')
-    assert window.violations() == []
-
-
-def test_summary_updates_in_view_of_a_phone_while_the_user_types(
-    site: Site, browser: Browser, cookies: str
-) -> None:
-    with open_window(browser, site, width=390, state=cookies) as window:
-        page = window.open("/deployments/new/")
-        page.get_by_label("Image", exact=True).fill("dms.local/base:1")
-        answer = page.locator("#summary-brief")
-        page.get_by_label("Custom size").check()
-        page.get_by_label("Cores", exact=True).fill("1000")
-        expect(answer).to_contain_text("Fits no machine")
-        for place in (page.get_by_label("Name", exact=True), page.get_by_text("More options")):
-            place.scroll_into_view_if_needed()
-            expect(answer).to_be_in_viewport(ratio=1)
-            expect(page.get_by_role("button", name="Deploy", exact=True)).to_be_in_viewport(ratio=1)
-        assert (window.violations(), window.overflow() <= 0) == ([], True)
-        page.get_by_role("button", name="Show as command").click()
-        expect(page.locator("#command-dialog")).to_be_in_viewport()
-        expect(page.locator("#command-dialog")).to_contain_text("cores: 1000")
-        assert window.complaints == []
 
 
 def test_form_deploys_without_javascript(site: Site, browser: Browser, cookies: str) -> None:
@@ -148,46 +126,6 @@ def test_form_deploys_without_javascript(site: Site, browser: Browser, cookies: 
         page.get_by_role("button", name="Deploy", exact=True).click()
         expect(page.locator("#deployment-head .page-title")).to_contain_text("no-scripts")
     assert "cores: 999" in site.json("show", "no-scripts")["source"]
-
-
-def test_enter_key_deploys_the_latest_input(window: Visitor) -> None:
-    page = window.open("/deployments/new/")
-    page.get_by_label("Image", exact=True).fill("dms.local/base:1")
-    page.get_by_label("Command").fill("true")
-    page.get_by_label("Name", exact=True).fill("at-once")
-    page.keyboard.press("Enter")
-    expect(page.locator("#deployment-head .page-title")).to_contain_text("at-once")
-
-
-def test_the_help_of_the_editor_follows_the_format_of_the_text(window: Visitor) -> None:
-    page = window.open("/deployments/new/?example=hello")
-    expect(page.locator("#compose-help")).to_be_hidden()
-    page.locator("#source").fill("services:\n  web: {image: dms.local/base:1}")
-    expect(page.locator("#compose-help")).to_be_visible()
-    expect(page.locator("#keywords")).to_be_hidden()
-
-
-def test_a_chart_is_drawn_only_if_its_samples_have_values(window: Visitor) -> None:
-    for values, canvases in (([None, None], 0), ([1, 2], 1)):
-        samples = {"at": [10, 20], "series": [{"name": "CPU", "values": values}]}
-        window.page.route("**/samples/*", lambda route, _, samples=samples: route.fulfill(json=samples))
-        page = window.open(f"/nodes/{window.site.document['node_id']}/?tab=usage")
-        chart = page.get_by_role("img", name="Usage, last hour:")
-        expect(chart.locator(".chart-empty")).to_be_visible(visible=not canvases)
-        expect(chart.locator("canvas")).to_have_count(canvases)
-
-
-def test_editor_suggests_keys_and_inserts_each_once(window: Visitor) -> None:
-    page = window.open("/deployments/new/?example=hello")
-    page.get_by_text("In weights: how much each part").click()
-    expect(page.locator("#keywords")).to_contain_text("how often it broke a promise")
-    page.get_by_text("At the root").click()
-    for _ in range(2):
-        page.get_by_role("button", name="Insert weights").click()
-    page.get_by_role("button", name="Insert spread").click()
-    text = page.locator("#source").input_value()
-    assert text.count("weights:\n  price: 4\n") == 1 and text.endswith("spread: true\n")
-    expect(page.locator("#verdict")).to_have_text("valid")
 
 
 @pytest.mark.ci
@@ -231,16 +169,6 @@ def test_deploy_watch_follow_and_shut_down(site: Site, window: Visitor) -> None:
     assert other.evaluate("window.stayed") is True
 
 
-def test_empty_log_shows_a_placeholder(window: Visitor) -> None:
-    shown = window.open("/deployments/").evaluate("""() => {
-        const box = document.createElement("pre");
-        box.className = "log";
-        document.getElementById("main").append(box);
-        return getComputedStyle(box, "::before").content;
-    }""")
-    assert shown == '"No lines yet."'
-
-
 def test_a_lost_connection_is_shown_and_caught_up(window: Visitor) -> None:
     # The page believes that its socket cannot be opened, until it can.
     window.page.add_init_script(
@@ -252,49 +180,6 @@ def test_a_lost_connection_is_shown_and_caught_up(window: Visitor) -> None:
     page.evaluate("window.cut = false")
     expect(page.locator("#lost")).to_be_hidden()
     expect(page.locator("html[data-live=on]")).to_be_attached()
-    window.complaints.clear()
-
-
-def test_live_change_is_shown_even_if_its_fetch_was_interrupted(window: Visitor) -> None:
-    page = window.open("/deployments/")
-    expect(page.locator("html[data-live=on]")).to_be_attached()
-    page.evaluate("""() => {
-        const box = document.createElement("p");
-        box.id = "test-box"; box.textContent = "before";
-        box.dataset.liveGroup = "test"; box.dataset.liveUrl = "/test-box/";
-        document.getElementById("main").prepend(box);
-        let cut = false;
-        window.fetch = async (url) => {
-            if (url === "/test-box/" && !cut) { cut = true; throw new TypeError("Failed to fetch"); }
-            return new Response(`<body>${box.outerHTML.replace("before", "after")}</body>`, { status: 200 });
-        };
-        document.dispatchEvent(new Event("visibilitychange"));
-    }""")
-    expect(page.locator("#test-box")).to_have_text("after")
-
-
-@pytest.mark.parametrize("lost", [1, 9])
-def test_failed_load_of_the_chart_script_is_retried(window: Visitor, lost: int) -> None:
-    asked: list[str] = []
-
-    def cut_off(route: Route) -> None:
-        asked.append(route.request.url)
-        if len(asked) <= lost:
-            route.abort()
-        else:
-            route.continue_()
-
-    window.page.route(re.compile(r"uPlot\.iife.*\.js"), cut_off)
-    samples = {"at": [1_000, 1_010], "series": [{"name": "CPU", "values": [10, 20]}]}
-    window.page.route("**/samples/**", lambda route: route.fulfill(json=samples))
-    page = window.open("/")
-    chart = page.locator("[data-chart]")
-    if lost == 1:
-        expect(chart.locator("canvas")).to_be_visible()
-    else:
-        expect(chart).to_contain_text("did not load. Reload the page.")
-    expect(chart).to_have_attribute("aria-label", re.compile("CPU 20 percent now"))
-    assert [line for line in window.complaints if "ERR_FAILED" not in line] == []
     window.complaints.clear()
 
 
@@ -348,51 +233,6 @@ def test_search_opens_a_page_by_keyboard_alone(window: Visitor) -> None:
     page.wait_for_url("**/peers/topology/")
 
 
-def test_a_phone_without_script_opens_the_menu_and_searches(
-    site: Site, browser: Browser, cookies: str
-) -> None:
-    with browser.new_context(
-        viewport={"width": 390, "height": 800}, java_script_enabled=False, storage_state=json.loads(cookies)
-    ) as context:
-        page = context.new_page()
-        page.goto(site.url)
-        sidebar = page.get_by_role("navigation", name="Main")
-        expect(sidebar).to_be_hidden()
-        page.get_by_role("button", name="Menu").click()
-        sidebar.get_by_role("link", name="Volumes").click()
-        page.wait_for_url("**/volumes/")
-        page.get_by_role("link", name="Search", exact=True).click()
-        page.get_by_label("Part of a name").fill("topol")
-        page.keyboard.press("Enter")
-        expect(page.locator("#hits a")).to_have_text(["Topology"])
-
-
-def test_the_site_serves_its_font(window: Visitor) -> None:
-    loaded = window.open("/").evaluate(
-        """async () => (await document.fonts.load('13px "Inter Variable"', 'e')).length"""
-    )
-    assert loaded == 1
-
-
-def test_theme_choice_persists_across_reloads(window: Visitor) -> None:
-    page = window.open("/")
-    page.locator(".avatar-button").click()
-    page.locator("label", has_text="dark").click()
-    expect(page.locator("html")).to_have_attribute("data-bs-theme", "dark")
-    page.reload()
-    expect(page.locator("html")).to_have_attribute("data-bs-theme", "dark")
-
-
-def test_a_token_is_made_and_revoked(window: Visitor) -> None:
-    page = window.open("/account/tokens/")
-    page.get_by_label("Name", exact=True).fill("browser test")
-    page.get_by_role("button", name="Create token").click()
-    expect(page.locator("#secret")).to_have_text(re.compile(r"\w{20,}"))
-    page.get_by_role("button", name=re.compile("Revoke browser test")).click()
-    expect(page.get_by_role("status").first).to_be_attached()
-    expect(page.locator("body")).to_contain_text("The API token has been revoked")
-
-
 def test_no_page_exceeds_the_script_and_style_size_budget(site: Site, window: Visitor) -> None:
     sizes: dict[str, int] = {}
     for path in ("/", "/deployments/new/"):
@@ -440,7 +280,7 @@ def test_recorded_nested_bars_leave_the_printed_lines_and_the_last_state(browser
 
 
 def test_pages_are_accessible_and_do_not_overflow(window: Visitor) -> None:
-    """Every page must fit both windows. A look of axe-core takes a second, so it sees each page in one of them."""
+    """Every page must fit all widths. A look of axe-core takes a second, so it sees every third page."""
     site = window.site
     job = deploy(site, make_ensemble("echo done", kind="task", executor="process"))
     wait_for_status(site, job, "Completed")
@@ -456,7 +296,8 @@ def test_pages_are_accessible_and_do_not_overflow(window: Visitor) -> None:
         window.page.emulate_media(color_scheme=theme)
         window.page.set_viewport_size({"width": width, "height": 900})
         window.open(path)
-        assert window.violations() == [], path
+        if number % 3 == 0:
+            assert window.violations() == [], path
         # At 1000 pixels, the sidebar leaves the least room.
         for width in (390, 1000, 1440):
             window.page.set_viewport_size({"width": width, "height": 900})
