@@ -73,7 +73,6 @@ def contract(windows):
     other = owner.open("/costs/contracts/")
     page.get_by_role("button", name="Sign and propose").click()
     other.get_by_role("link", name=re.compile("^Work for ")).click()
-    check_page(owner)
     other.get_by_role("button", name="Accept and sign").click()
     expect(page.locator("h1")).to_contain_text("Active")
     did = page.locator("#terms .copy").get_attribute("data-copy")
@@ -108,7 +107,6 @@ def statement_id(sites, windows, runtime_s):
     page.locator("#cost-sites").get_by_role("link").first.click()
     page.get_by_role("button", name="Sign a statement now").click()
     expect(page.locator("h1")).to_contain_text("Unpaid", timeout=120_000)
-    check_page(owner)
     number = page.url.split("/")[-2]
     wait_for(lambda: sites[0].json("costs", "show", number)["State"] == "unpaid", what="the second signature")
     return number

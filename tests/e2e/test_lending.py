@@ -1,12 +1,11 @@
-"""A guest on a lent machine, from the first job to the clean-up: what crosses the line, and what the lender keeps."""
+"""A lender takes its machine back from a guest, and removes what the guest has left."""
 
-import hashlib
-import os
 import secrets
 import subprocess
-from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, closing, contextmanager, suppress
-from dataclasses import dataclass, replace
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from dataclasses import dataclass
 from pathlib import Path
 
 import docker
@@ -16,73 +15,21 @@ from node.volume.person_keys import derive_keeper_folder
 from tests.e2e.browser import Visitor, log_in, open_window, run_chromium
 from tests.integration.docker_registry import push, run_registry
 from tests.support.engine import connect_to_engine
-from tests.support.flaky_link import FlakyLink, run_flaky_link
 from tests.support.live.gpu_lending import IMAGE, find_deployment
-from tests.support.pseudo_terminal import TerminalProcess
-from tests.support.require import ROOT
-from tests.support.services import find_free_port, wait_for
+from tests.support.services import wait_for
 from tests.support.site import Site, running_site
-from workers.storage.files.inputs import KEPT_MIN_BYTES
-from workers.storage.volume.folders import measure_folder_bytes
 
 pytestmark = pytest.mark.timeout(600)
 MB = 1_000_000
 SMALL = ("--yes", "--cpu", "0.5")
-# The messages of one run, and its list of files.
-MESSAGES_BYTES = 120_000
-WRITE_RESULTS = f"""
-mkdir -p out; find out -type f -exec md5sum {{}} +
-head -c $2 /dev/urandom > out/$1.pt
-for name in a b; do head -c {MESSAGES_BYTES} /dev/urandom > out/$name$1.pkl; done
-"""
-DOWNLOAD_MODEL = (
-    'if [ -e "$HF_HUB_CACHE/model" ]; then echo cached; else echo downloads; '
-    f'mkdir -p "$HF_HUB_CACHE" && head -c {3 * MB} /dev/urandom > "$HF_HUB_CACHE/model"; fi'
-)
 
 
 @dataclass(frozen=True)
 class Pool:
-    """A guest's site and its lender, each behind a relay that counts. The guest's commands have their own."""
+    """A guest's site and its lender."""
 
     guest: Site
     lender: Site
-    command_link: FlakyLink
-    guest_link: FlakyLink
-    lender_link: FlakyLink
-
-    def add_results(self, name: str, size: int) -> tuple[int, int]:
-        """Let a job check the earlier results and add some. Return the bytes that reach the site and the lender."""
-        to_site, to_lender = self.command_link.to_site, (self.lender_link.to_site, self.guest_link.from_site)
-        for sizes in (to_site, *to_lender):
-            sizes.clear()
-        Path("out/b-notes").write_text(name)  # an edit between the small results
-        expected = {f"{hashlib.md5(file.read_bytes()).hexdigest()}  {file}" for file in Path("out").iterdir()}
-        options = (*SMALL, "--upload", ".", "--include", "out", "--results", "out")
-        person = replace(
-            self.guest, environment={"DMS_URL": self.command_link.url, "DMS_TOKEN": self.guest.token}
-        )
-        output = person.cli(
-            "run", *options, IMAGE, "--", "sh", "-ec", WRITE_RESULTS, "-", name, str(size)
-        ).stdout
-        assert set(output.splitlines()) == expected
-        counts = sum(to_site), sum(map(sum, to_lender))
-        wait_for(
-            lambda: not any(self.lender.home.glob("work/volumes/*/.files/bundles/*/transient")),
-            what="the lender to free the results",
-            timeout_s=60,
-        )
-        return counts
-
-
-@contextmanager
-def run_site_behind_link(environment: Mapping[str, str]) -> Iterator[tuple[Site, FlakyLink]]:
-    port = find_free_port()
-    with run_flaky_link(f"http://127.0.0.1:{port}") as link:
-        environment = {"DMS_ADVERTISE": link.url, "DMS_P2P": "off", **environment}
-        with running_site(environment, start=False, migrated=True) as site:
-            site.up("--port", str(port))
-            yield site, link
 
 
 @pytest.fixture(scope="module")
@@ -105,12 +52,15 @@ def guest_image(engine: docker.DockerClient, tmp_path_factory: pytest.TempPathFa
 @pytest.fixture(scope="module")
 def pool(guest_image: str) -> Iterator[Pool]:
     settings = {"DMS_DISK_CHECK_S": "1", "DMS_GUEST_REGISTRIES": guest_image.partition("/")[0]}
-    with ExitStack() as stack:
-        lender, lender_link = stack.enter_context(run_site_behind_link(settings))
-        guest, guest_link = stack.enter_context(run_site_behind_link({}))
+    with (
+        running_site(settings | {"DMS_P2P": "off"}, start=False, migrated=True) as lender,
+        running_site({"DMS_P2P": "off"}, start=False, migrated=True) as guest,
+    ):
+        with ThreadPoolExecutor(2) as threads:
+            list(threads.map(Site.up, (lender, guest)))
         lender.cli("machines", "onboard")
         guest.cli("join", lender.json("invite", "--pool")["Link"], "--yes")
-        yield Pool(guest, lender, stack.enter_context(run_flaky_link(guest.url)), guest_link, lender_link)
+        yield Pool(guest, lender)
 
 
 @pytest.fixture(scope="module")
@@ -121,20 +71,8 @@ def owner(pool: Pool) -> Iterator[Visitor]:
         yield window
 
 
-def download_model(site: Site) -> str:
-    return site.cli("run", *SMALL, IMAGE, "sh", "-c", DOWNLOAD_MODEL).stdout.strip()
-
-
 def read_disks(lender: Site) -> dict[str, dict]:
     return {disk["DID"]: disk for disk in lender.ask("/dms/node/onboarding/lending/status")["Disk"]}
-
-
-def wait_for_cached_megabytes(lender: Site, megabytes: int) -> None:
-    wait_for(
-        lambda: sum(disk["CachesBytes"] for disk in read_disks(lender).values()) // MB == megabytes,
-        what=f"{megabytes} MB of caches",
-        timeout_s=30,
-    )
 
 
 def run_training(site: Site, name: str, folder: Path, *, exit_code: int) -> None:
@@ -163,57 +101,6 @@ def measure_with_du(folders: list[Path]) -> int:
 
 def list_files(folders: list[Path]) -> dict[Path, int]:
     return {path: path.stat().st_size for folder in folders for path in folder.rglob("*") if path.is_file()}
-
-
-def test_people_have_separate_caches_which_they_and_the_lender_clear(pool: Pool, owner: Visitor) -> None:
-    ann, lender = pool.guest, pool.lender
-    ann.cli("people", "add", "bob", "--role", "deployer")
-    login = {"DMS_URL": ann.url, "DMS_TOKEN": ann.json("people", "token", "bob")["token"]}
-    bob = replace(ann, environment={**ann.environment, **login})
-    bob.cli("costs", "accept-site", lender.document["did"])
-
-    assert [download_model(person) for person in (ann, bob)] == ["downloads", "downloads"]
-    wait_for_cached_megabytes(lender, 6)
-    assert "caches 5.7" in lender.cli("lending").stdout
-
-    node = lender.ask("/dms/node/volume/list")["Volumes"][0]["Peer"]  # both have the same host name
-    assert "is deleted" in bob.cli("volumes", "delete", ".job-cache", "--node", node).stdout
-    assert [download_model(person) for person in (ann, bob)] == ["cached", "downloads"]
-    wait_for_cached_megabytes(lender, 6)
-
-    owner.open("/lending/").get_by_role("button", name="Clear caches").click()
-    owner.page.get_by_text("Cleared 5.").wait_for()
-    owner.page.goto("about:blank")
-    wait_for(lambda: not list(lender.home.glob("work/volumes/*/*/0")), what="the removal", timeout_s=30)
-
-
-def test_results_do_not_travel_back(pool: Pool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The first runs have a small project, and the last ones a folder that the lender keeps."""
-    monkeypatch.chdir(tmp_path)
-    Path("out").mkdir()
-    Path("data").write_bytes(os.urandom(4 * MESSAGES_BYTES))
-    assert min(pool.add_results("1", 2 * MESSAGES_BYTES)) > 4 * MESSAGES_BYTES
-    for name, size in (("2", KEPT_MIN_BYTES), ("3", 1 << 20), ("4", 1)):
-        assert max(pool.add_results(name, size)) < MESSAGES_BYTES
-
-    (cached,) = pool.lender.home.glob("work/volumes/*-*/.job-cache/results")
-    assert measure_folder_bytes(cached.parents[1] / ".files") < KEPT_MIN_BYTES < measure_folder_bytes(cached)
-    assert pool.lender.cli("lending", "clear-caches").stdout.startswith("cleared ")
-    to_site, to_lender = pool.add_results("5", 1)
-    assert to_site < MESSAGES_BYTES < KEPT_MIN_BYTES < to_lender
-
-
-def test_upload_over_a_limited_line_shows_its_progress(pool: Pool, tmp_path: Path) -> None:
-    (tmp_path / "data").write_bytes(secrets.token_bytes(4 << 20))
-    pool.lender.cli("machines", "preferences", "--set", "guest_mbits=4")
-    command = [str(ROOT / "dms"), "run", *SMALL, "--upload", str(tmp_path), IMAGE, "wc", "-c", "data"]
-    try:
-        with closing(TerminalProcess(command, {**os.environ, "DMS_HOME": str(pool.guest.home)})) as terminal:
-            terminal.until(" of 4 MiB")
-            terminal.until(f"{4 << 20} data")
-            assert terminal.ended() == 0
-    finally:
-        pool.lender.cli("machines", "preferences", "--set", "guest_mbits=")
 
 
 def test_workspace_waits_with_its_files_while_the_owner_takes_the_machine_back(

@@ -17,7 +17,6 @@ SETTINGS = COPY_TIMERS | {
     "DMS_P2P": "",
     "DMS_ALLOCATION_SAMPLE_S": "3",
     "DMS_JOB_REPORT_S": "2",
-    "DMS_LOGGER_LOOK_S": "1",
 }
 
 

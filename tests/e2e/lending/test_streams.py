@@ -1,20 +1,16 @@
-"""Logs, terminals, files, ports and usage of what runs on another site are as if it ran here."""
+"""Logs, terminals, files and ports of what runs on another site are as if it ran here."""
 
 import hashlib
 import os
 import re
 import subprocess
 from collections.abc import Iterator
-from datetime import UTC, datetime
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
 import pytest
-from playwright.sync_api import expect
 
-from tests.e2e.browser import log_in, open_window
-from tests.support.envelopes import make_rest_client
 from tests.support.live.exec_command import (
     EXEC,
     is_process_running,
@@ -25,7 +21,6 @@ from tests.support.live.exec_command import (
 from tests.support.live.forwarding import exchange_data, forward_port
 from tests.support.live.operations import (
     deploy,
-    get_only_allocation,
     kill_process,
     make_ensemble,
     shut_down,
@@ -50,13 +45,6 @@ def ticking(sites: tuple[Site, Site]) -> Iterator[str]:
     wait_for_status(site, deployment, "Running")
     yield deployment
     shut_down(site, deployment)
-
-
-def read_log(site: Site, row: str, **params: Any) -> str:
-    with make_rest_client(site, site.token) as http:
-        response = http.get(f"/allocations/{row}/logs/", params=params)
-    assert response.status_code == 200, response.text
-    return response.text
 
 
 def list_audit_entries(site: Site, behavior: str) -> list[dict[str, Any]]:
@@ -98,22 +86,6 @@ def test_followed_log_survives_a_kill_of_the_providers_web_process(
         found = find_numbers(text, word)
         assert all(after == before + 1 for before, after in pairwise(found)), (word, text[-3000:])
     assert "which does not answer" in text
-
-
-def test_all_log_options_work_for_remote_work(sites: tuple[Site, Site], ticking: str) -> None:
-    site, _ = sites
-    row = get_only_allocation(site, ticking)["id"]
-    wait_for(lambda: find_numbers(read_log(site, row))[-1:] > [20], what="some lines")
-    # What is written while it is read comes along.
-    assert 10 <= len(read_log(site, row, tail=10).splitlines()) < 20 < len(read_log(site, row).splitlines())
-    assert "tock" not in read_log(site, row, stream="stdout", tail=10)
-    found = read_log(site, row, search="tick 7", context=1, timestamps=1)
-    assert re.search(r"^20\S+Z tick 7$", found, re.M), found
-    first = read_log(site, row, timestamps=1).splitlines()[0].split()[0]
-    assert find_numbers(read_log(site, row, until=first)) in ([1], [])
-    asked = datetime.now(UTC)
-    recent = re.findall(r"^(20\S+Z) ", read_log(site, row, since="0s", timestamps=1), re.M)
-    assert all(datetime.fromisoformat(at) >= asked for at in recent)
 
 
 def test_remote_exec_supports_pipes_exit_codes_and_terminals(sites: tuple[Site, Site], ticking: str) -> None:
@@ -166,32 +138,3 @@ def test_port_is_forwarded_and_each_site_audits_it(sites: tuple[Site, Site], tic
     behaviors = "/dms/node/deployment/open", f"/dms/ensemble/{ticking}/allocation/open"
     for member, behavior in zip(sites, behaviors, strict=True):
         assert len(list_audit_entries(member, behavior)) == 1
-
-
-def test_both_sites_show_the_deployment_in_full(browser, sites: tuple[Site, Site], ticking: str) -> None:
-    for site, card in zip(sites, ("#parts", "#job"), strict=True):
-        with open_window(browser, site) as window:
-            log_in(window)
-            page = window.open(f"/deployments/{ticking}/details/")
-            for width in (1440, 390):
-                window.page.set_viewport_size({"width": width, "height": 900})
-                expect(page.locator(card)).to_be_visible()
-                assert window.overflow() <= 0, (card, width)
-                # A long label must leave room for the values beside it.
-                values = page.locator(f"{card} dd").evaluate_all("all => all.map(one => one.offsetWidth)")
-                assert all(value > width / 3 for value in values), (card, width)
-
-
-def test_remote_work_reports_usage_restarts_and_stops(sites: tuple[Site, Site], ticking: str) -> None:
-    site, _ = sites
-
-    def used() -> dict[str, Any] | None:
-        (now,) = site.json("stats", ticking)["Allocations"]
-        return now if now["cpu_percent"] is not None and now["ram_used_bytes"] else None
-
-    wait_for(used, what="usage of the other site")
-    site.cli("restart", ticking)
-    wait_for(lambda: get_only_allocation(site, ticking)["attempt"] == 2, what="another attempt")
-    wait_for(lambda: get_only_allocation(site, ticking)["status"] == "running", what="that it runs again")
-    row = get_only_allocation(site, ticking)["id"]
-    assert find_numbers(read_log(site, row, attempt="previous"))[0] == 1

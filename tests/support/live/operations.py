@@ -1,12 +1,10 @@
 """What the tests of a working site share: small ensembles, and looks at what has become of them."""
 
-import fcntl
 import json
 import os
 import signal
 import sqlite3
-from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import closing
 from typing import Any
 
 import docker
@@ -21,22 +19,6 @@ from tests.support.site import Site
 IMAGE = "dms.local/base:1"
 LOOK_EVERY_S = 0.3
 PATIENCE_S = 60.0
-
-
-@contextmanager
-def pause_process(site: Site, name: str) -> Iterator[None]:
-    """Let one of the site's processes do nothing for a while, but not while it writes: all others would wait."""
-    pid = int(get_process(site, name)["pid"])
-    with ExitStack() as held:
-        for lock in ("turn", "gate"):
-            file = site.home / "db" / f"dms.sqlite3.{lock}"
-            if file.exists():
-                fcntl.flock(held.enter_context(file.open("a")), fcntl.LOCK_EX)
-        os.kill(pid, signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        os.kill(pid, signal.SIGCONT)
 
 
 def query_column(site: Site, query: str, *values: str) -> list[str]:
