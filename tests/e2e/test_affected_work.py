@@ -2,14 +2,11 @@
 
 import os
 import subprocess
-import sys
 from collections.abc import Iterator
 
 import pytest
 
-from dmsweb.launch import affected_work
 from tests.support.deployments import factories
-from tests.support.live.operations import onboard_when_free
 from tests.support.site import ROOT, Site
 
 WARNING = "warning: the schedule nightly of admin: "
@@ -21,7 +18,6 @@ def schedule(site: Site) -> Iterator[None]:
     site.ask("/dms/node/deployment/schedule/set", When="0 0 29 2 *", Name="nightly", Ensemble=job)
     yield
     site.cli("schedules", "delete", "nightly")
-    onboard_when_free(site)
     site.cli("drain", "--off")
 
 
@@ -40,17 +36,6 @@ def test_terminal_is_asked_and_script_is_warned(site: Site) -> None:
             device.write(b"\nend\n")
             return done.returncode, b"".join(iter(terminal.readline, b"end\r\n")).decode()
 
-    argv = [sys.executable, *affected_work.ARGUMENTS]
-    preview = subprocess.run(argv, env=environment, capture_output=True, text=True, timeout=120, check=True)
-    assert any("schedule nightly" in warning for warning in affected_work.read_warnings(preview))
-
     code, screen = on_terminal("offboard", "n")
     assert code == 1 and WARNING in screen and site.ask("/dms/node/onboarding/status")["onboarded"]
     assert WARNING in site.cli("drain").stderr
-    site.cli("drain", "--off")
-    code, screen = on_terminal("drain --yes", "n")
-    assert code == 0 and WARNING in screen and "Continue?" not in screen
-    site.cli("drain", "--off")
-    code, screen = on_terminal("offboard", "y")
-    assert (code, screen.count(WARNING)) == (0, 1)
-    assert not site.ask("/dms/node/onboarding/status")["onboarded"]

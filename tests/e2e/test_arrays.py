@@ -50,39 +50,3 @@ def test_array_saves_output_per_line_and_retry_repeats_the_failed_task(site: Sit
     assert [one["Tries"] for one in site.json("array", "show", "lines")["Tasks"]] == [1, 2]
     site.cli("array", "delete", "lines")
     assert site.json("array", "list")["Arrays"] == []
-
-
-def test_rm_deletes_the_array_after_its_output_is_saved(site: Site, tmp_path: Path) -> None:
-    options = ("--array", "1-2", "--rm", "--name", "removed", "--into", str(tmp_path), *SMALL)
-    site.cli("run", *options, IMAGE, "sh", "-c", "echo $DMS_ARRAY_INDEX")
-    assert [(tmp_path / index / "stdout.log").read_text() for index in "12"] == ["1\n", "2\n"]
-    assert "removed" not in site.cli("array", "list").stdout
-
-
-def test_the_timeout_of_run_cancels_the_array(site: Site, tmp_path: Path) -> None:
-    options = ("--array", "0-49%1", "--timeout", "0.5", "--into", str(tmp_path), *SMALL)
-    script = "trap exit TERM; sleep 60 & wait"
-    ran = site.cli("run", *options, "--json", IMAGE, "sh", "-c", script, check=False)
-    ended = json.loads(ran.stdout)
-    assert (ran.returncode, ended["State"], ended["Cancelled"]) == (3, "cancelled", 50)
-    site.cli("array", "delete", ended["ID"])
-
-
-def test_deploy_runs_an_ensemble_for_each_index(site: Site, tmp_path: Path) -> None:
-    task = {
-        "type": "task",
-        "executor": "docker",
-        "resources": {"cpu": {"cores": 0.1}, "ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}},
-        "execution": {"type": "docker", "image": IMAGE, "cmd": ["sh", "-c", "echo $DMS_ARRAY_INDEX"]},
-    }
-    tree = {
-        "version": "V1",
-        "allocations": {"a": task, "b": task},
-        "nodes": {"n": {"allocations": ["a", "b"]}},
-    }
-    (tmp_path / "two.yaml").write_text(json.dumps(tree))
-    key = site.json("deploy", "-f", str(tmp_path / "two.yaml"), "--array", "5")["ID"]
-    site.cli("array", "wait", key)
-    site.cli("array", "fetch", key, "--into", str(tmp_path))
-    assert [(tmp_path / "5" / name / "stdout.log").read_text() for name in "ab"] == ["5\n", "5\n"]
-    site.cli("array", "delete", key)

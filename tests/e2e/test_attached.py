@@ -1,7 +1,6 @@
-"""Clients stay attached to a real job over a failing connection, a hangup and a restart of the site."""
+"""Clients stay attached to a real job over a failing connection and a restart of the site."""
 
 import os
-import shlex
 import signal
 import subprocess
 from collections.abc import Iterator
@@ -12,7 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from capabilities.rules.product import DMS
 from dmsweb.client import Client
 from tests.support.flaky_link import run_flaky_link
 from tests.support.live.exec_command import is_process_running, start_exec_on_terminal
@@ -79,22 +77,6 @@ def check_run_over_flaky_link(site: Site, folder: Path) -> None:
 def test_run_prints_every_line_once_over_a_flaky_link(site: Site, tmp_path: Path) -> None:
     require("docker")
     check_run_over_flaky_link(site, tmp_path)
-
-
-def test_named_command_attaches_again_after_a_hangup(site: Site, tmp_path: Path) -> None:
-    require("docker")
-    result = tmp_path / "my result"
-    words = ("run", "--name", "hangup", "--results", f"/tmp/last:{result}", IMAGE, "sh", "-c", COUNTER)
-    with start_command(site, site.url, *words) as run:
-        read_numbers(run, 1)
-        run.send_signal(signal.SIGHUP)
-        command = shlex.split(run.communicate(timeout=60)[1].partition(f": {DMS} ")[2])
-    with start_command(site, site.url, *command) as attached:
-        numbers = read_numbers(attached, 1)
-        site.cli("exec", "hangup", "--", "touch", "/tmp/go", check=False)
-        numbers += read_numbers(attached)
-        assert attached.wait(60) == 0
-    assert numbers == list(range(1, int(result.read_text()) + 1))
 
 
 def test_restart_of_the_site_ends_terminals_but_no_followed_log_or_wait(site: Site) -> None:

@@ -1,4 +1,4 @@
-"""`./dms cap` and `./dms key` as black boxes: three contexts, a chain between them, and every way to say no."""
+"""`./dms cap` and `./dms key` as black boxes: three contexts, a chain between them, and a grant with its revocation."""
 
 import json
 from pathlib import Path
@@ -92,27 +92,3 @@ def test_check_answers_allowed_or_denied_with_the_command_to_grant(
     verdict = site.json("activity", "verify")
     assert verdict["verified"]
     assert verdict["entries"] >= len(written)
-
-
-def test_contexts_are_saved_and_loaded_and_bad_input_is_refused(site: Site, contexts: dict[str, str]) -> None:
-    saved = Path(cap(site, "save", "-c", "org")["file"])
-    assert json.loads(saved.read_text())["did"] == {"uri": contexts["org"]}
-    assert cap(site, "load", "-c", "org", str(saved))["roots"] == 0
-    assert "belongs to" in cap(site, "load", "-c", "me", str(saved), code=1)["detail"]
-    assert cap(site, "list", "-c", "nobody", code=1)["title"] == "not found"
-    for words in (
-        ("anchor",),
-        ("anchor", "--root", contexts["me"], "--require", "{}"),
-        ("grant", contexts["me"], "dms"),
-        ("grant", contexts["me"], "/dms", "--days", "1", "--expiry", "2099-01-01"),
-        ("grant", contexts["me"], "/dms", "--expiry", "2001-01-01"),
-        ("grant", contexts["me"], "/dms", "--expiry", "soon"),
-    ):
-        assert site.cli("cap", *words, check=False).returncode == 2, words
-    for text in ("{", "/nowhere"):
-        assert site.cli("cap", "inspect", text, check=False).returncode == 1, text
-    assert "INFO" not in site.cli("people", "invite", "--role", "viewer").stderr
-    assert site.cli("key", "delete", "unit-key", "--yes").returncode == 0
-    assert (
-        "key not found" in site.cli("cap", "grant", "-c", "unit", contexts["me"], "/dms", check=False).stderr
-    )

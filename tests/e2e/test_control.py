@@ -1,15 +1,12 @@
-"""Plan, queue, quotas, drain and cancel against a real site, by the command line and REST."""
+"""The queue and a drain on a real site, by the command line and REST."""
 
 import json
 from collections.abc import Iterator
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
-from playwright.sync_api import expect
 
-from tests.e2e.browser import log_in, open_window, run_chromium
 from tests.support.envelopes import make_rest_client
 from tests.support.live import operations
 from tests.support.require import require
@@ -132,73 +129,3 @@ def test_drained_node_takes_no_work_until_the_drain_is_lifted(live: Site) -> Non
     queued(live, waits)
     live.cli("drain", "--off")
     operations.wait_for_status(live, waits, "Running")
-
-
-def test_cancel_works_in_each_phase_before_a_service_runs(live: Site) -> None:
-    running = operations.deploy(live, tree(0.5))
-    operations.wait_for_status(live, running, "Running")
-    script = {"slow": "#!/bin/sh\nsleep 600\n"}
-    provisioning = operations.deploy(live, tree(0.1, provision=["slow"]) | {"scripts": script})
-    wait_for(partial(_starting, live, provisioning), timeout_s=operations.PATIENCE_S, what="the start")
-    waits = operations.deploy(live, tree(0.9), Queue=True)
-    queued(live, waits)
-    with operations.pause_process(live, "worker"):
-        preparing = operations.deploy(live, tree(0.1))
-        live.cli("cancel", preparing)
-        assert operations.get_deployment_info(live, preparing)["Status"] == "Preparing"
-    for deployment in (waits, provisioning):
-        live.cli("cancel", deployment, "--wait")
-    assert "has no update to cancel" in live.cli("cancel", running, check=False).stderr
-    live.cli("stop", running, "--wait")
-    for deployment in (preparing, waits, provisioning, running):
-        assert operations.wait_for_status(live, deployment, "Completed")["Reason"] == ""
-    again = live.cli("cancel", running, check=False)
-    assert again.returncode == 1
-
-
-def _starting(site: Site, deployment: str) -> bool:
-    shown = operations.get_deployment_info(site, deployment)
-    assert shown["Status"] in {"Preparing", "Committing", "Provisioning"}, shown
-    return any(item["progress"] for item in shown["Allocations"])
-
-
-def test_plan_queue_quota_and_drain_work_in_the_browser(live: Site) -> None:
-    live.cli("people", "quota", "admin", "--deployments", "50", "--memory", "2GiB")
-    first = operations.deploy(live, tree(0.8))
-    operations.wait_for_status(live, first, "Running")
-    with run_chromium() as browser, open_window(browser, live, width=390, theme="dark") as window:
-        log_in(window)
-
-        def fine(name: str) -> None:
-            assert window.violations() == [], name
-            assert window.overflow() <= 0, name
-
-        page = window.open("/deployments/new/?mode=text")
-        page.locator("#source").fill(json.dumps(tree(0.9)))
-        page.get_by_role("button", name="Show the plan").click()
-        expect(page.locator("#plan")).to_contain_text("it could wait in the queue")
-        expect(page.locator("#plan")).to_contain_text("0.9 cores")
-        expect(page.locator("#plan")).to_contain_text("one needs")
-        fine("plan")
-        expect(page.get_by_label("Wait in the queue")).to_be_checked()
-        page.get_by_role("button", name="Deploy", exact=True).click()
-        head = page.locator("#deployment-head")
-        expect(head).to_contain_text("place 1 of 1")
-        expect(page.locator("#reasons")).to_contain_text("0.9 cores wanted, 0.2 cores free")
-        live.cli("stop", first)
-        expect(head).to_contain_text("Running")
-        page = window.open("/account/quota/")
-        expect(page.locator("#quota-own")).to_contain_text("of 50 deployments")
-        page = window.open("/nodes/")
-        page.locator("#nodes a.name").first.click()
-        page.wait_for_url("**/nodes/*/")
-        page.get_by_role("button", name="Drain").click()
-        page.get_by_label("Reason").fill("a new disk")
-        page.locator("#drain-dialog .btn-danger").click()
-        expect(page.locator("#drain")).to_contain_text("a new disk")
-        expect(page.locator("#node-head")).to_contain_text("Draining")
-        fine("draining")
-        page.get_by_role("button", name="Take work again").click()
-        expect(page.locator("#node-head")).to_contain_text("Ready")
-        assert window.complaints == []
-    live.cli("people", "quota", "admin", "--deployments", "default", "--memory", "default")

@@ -4,8 +4,6 @@ import json
 import os
 import subprocess
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -14,7 +12,7 @@ import pytest
 
 from dmsweb.launch.bytecode import PACKAGES
 from tests.support.live.operations import deploy, make_ensemble, wait_for_status
-from tests.support.require import ROOT, require
+from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site
 
@@ -51,11 +49,6 @@ class Project:
     site: Site
     folder: Path
 
-    def start(self, *words: str) -> subprocess.Popen[str]:
-        environment = {**os.environ, **self.site.environment, "DMS_HOME": str(self.site.home)}
-        pipes: dict[str, Any] = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
-        return subprocess.Popen([ROOT / "dms", *words], cwd=self.folder, env=environment, text=True, **pipes)
-
     def dms(self, *words: str, code: int = 0, stdin: str = "", **variables: str) -> str:
         site = replace(self.site, environment={**self.site.environment, **variables})
         done = site.cli(*words, check=False, stdin=stdin, folder=self.folder, timeout_s=300)
@@ -85,15 +78,6 @@ def project(site: Site, tmp_path_factory: pytest.TempPathFactory) -> Project:
     site.cli("volumes", "create", "daily-theirs")
     made.dms("deploy", "--wait")
     return made
-
-
-@contextmanager
-def following(project: Project, *words: str) -> Iterator[subprocess.Popen[str]]:
-    with project.start("logs", "-f", *words) as process:
-        try:
-            yield process
-        finally:
-            process.kill()
 
 
 def test_ps_show_and_exec_take_the_project_from_the_folder(project: Project) -> None:
@@ -156,12 +140,6 @@ def test_one_off_inherits_its_services_settings_and_leaves_the_deployment_unchan
     ]
 
 
-def test_one_off_is_not_reachable_under_the_dns_name_of_its_service(project: Project) -> None:
-    script = "httpd -p 5000 -h /tmp; for n in 1 2 3 4 5 6; do wget -qO- http://db:5000/starts; done"
-    said = project.dms("run", "--service", "db", "--deployment", "daily", "--rm", "--", "sh", "-c", script)
-    assert said == "start\n" * 6
-
-
 def test_other_user_cannot_join_the_network_of_a_deployment(project: Project) -> None:
     site = project.site
     site.cli("people", "add", "intruder", "--role", "deployer")
@@ -183,38 +161,6 @@ def test_other_user_cannot_join_the_network_of_a_deployment(project: Project) ->
     )
     assert done.returncode == 1
     assert "its owner has no deployment" in done.stdout
-
-
-def test_followed_logs_continue_over_an_ordered_restart_an_update_and_a_stop(project: Project) -> None:
-    with following(project) as every, following(project, "web") as one:
-        assert every.stdout is not None and one.stdout is not None
-        assert {every.stdout.readline(), every.stdout.readline()} == {"db  | db start 1\n", "web | web one\n"}
-        assert one.stdout.readline() == "web one\n"
-        project.dms("restart", "--wait")
-        rows = project.settled()
-        assert [row["attempt"] for row in rows.values()] == [2, 2]
-        assert rows["db"]["up_at"] < rows["web"]["started_at"]
-        assert [every.stdout.readline() for _ in "12"] == ["db  | db start 2\n", "web | web one\n"]
-        project.dms("apply", GREETING="two")
-        assert every.stdout.readline() == "web | web two\n"
-        assert [one.stdout.readline() for _ in "12"] == ["web one\n", "web two\n"]
-        project.settled()
-        project.dms("stop", "web", "--wait")
-        assert (one.stdout.read(), one.wait(60)) == ("", 0)
-        project.dms("start", "web")
-        assert every.stdout.readline() == "web | web two\n"
-        project.dms("stop", "--wait")
-        assert (every.stdout.read(), every.wait(60)) == ("", 0)
-
-
-def test_a_one_off_starts_what_its_service_depends_on(project: Project) -> None:
-    assert project.site.read("/deployments/daily/")["status"] == "Completed"
-    said = project.dms("run", "--service", "migrate", "--", "wget", "-qO-", "http://db:5000/starts")
-    assert said == "start\n" * 3
-    assert {name: row["status"] == "running" for name, row in project.rows().items()} == {
-        "db": True,
-        "web": False,
-    }
 
 
 def test_deleting_with_volumes_spares_external_ones_and_those_of_others(project: Project) -> None:

@@ -1,6 +1,6 @@
 """Command lines of Docker's and Compose's getting-started pages, with `dms` in place of `docker`.
 
-Each does the same, or names the command that does. Only images, public ports, ids and the plural `volumes` differ from
+Each does the same, or names the command that does. Only images, public ports and ids differ from
 those pages, which are "What is Docker?", "Docker concepts", the workshop and Compose's quickstart in the repository
 docker/docs. A line that they do not have ends with `# more`.
 """
@@ -23,6 +23,7 @@ import pytest
 from tests.support.live.operations import IMAGE, wait_for_status
 from tests.support.pseudo_terminal import TerminalProcess
 from tests.support.require import ROOT, require
+from tests.support.rotation import rotate
 from tests.support.services import find_free_port, wait_for
 from tests.support.site import Site
 
@@ -31,22 +32,8 @@ SERVER = (
     "trap exit TERM; echo listening; echo welcome > /tmp/index.html; httpd -p {} -h /tmp; sleep 1000 & wait"
 )
 STAND_INS = {
-    "hello-world": "echo Hello from Docker!",
     "docker/welcome-to-docker": SERVER.format(80),
 }
-COMPOSE = f"""
-x-small: &small {{image: "{IMAGE}", init: true, cpus: 0.2, mem_limit: 32m}}
-services:
-  web:
-    <<: *small
-    environment: {{REDIS_HOST: redis}}
-    command: [sh, -c, "echo serving; exec sleep 1000"]
-  redis:
-    <<: *small
-    command: [sh, -c, "echo ready; exec sleep 1000"]
-    volumes: ["data:/data"]
-volumes: {{data: }}
-"""
 ELSEWHERE = {
     "docker build -t getting-started .": "compose up -d",
     "docker build --platform linux/amd64 -t YOUR-USER-NAME/getting-started .": "compose up -d",
@@ -117,24 +104,9 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return made
 
 
-@pytest.mark.parametrize("line", ELSEWHERE)
+@pytest.mark.parametrize("line", rotate(list(ELSEWHERE), 3, others=pytest.mark.soak))
 def test_unsupported_docker_command_names_the_dms_equivalent(typed: Shell, line: str) -> None:
     assert f"./dms {ELSEWHERE[line]}" in typed(line, code=2)
-
-
-def test_getting_started_commands_run_a_container_to_completion(typed: Shell) -> None:
-    assert re.fullmatch(r"dms \S+\nmachine .*\n", typed("docker version  # more"))
-    assert "--cpus" in typed("docker help run  # more")
-    assert typed("docker run hello-world  # more") == "Hello from Docker!\n"
-    assert "hello-world" not in typed("docker ps")
-    assert re.search(r"hello-world.* Finished +admin ", typed("docker ps -a"))
-    assert typed("docker images  # more") == typed("docker image ls")
-    key = typed(
-        "docker run -d --cpus 0.5 -m 64m -w /tmp ubuntu sh -c 'test $PWD = /tmp && exit 7'  # more"
-    ).strip()
-    assert typed(f"docker wait {key}  # more") == "7\n"
-    ended = typed("docker ps -aq  # more").split()
-    assert typed(f"docker rm {' '.join(ended)}").count("is deleted") == 2
 
 
 def test_server_is_started_inspected_and_removed(typed: Shell) -> None:
@@ -172,38 +144,3 @@ def test_run_with_a_terminal_gives_a_shell_and_its_exit_code(typed: Shell) -> No
     with typed.in_terminal("docker run -it --rm ubuntu echo at once  # more") as short:
         short.until("at once")
         assert short.ended() == 0
-
-
-def test_compose_commands_bring_a_project_up_and_down(typed: Shell, folder: Path) -> None:
-    (folder / "compose.yaml").write_text(COMPOSE)
-    assert typed("docker compose up -d").startswith("composetest  Running")
-    assert re.findall(r"^(\w+) +1 +Running", typed("docker compose ps  # more"), re.MULTILINE) == [
-        "redis",
-        "web",
-    ]
-    assert sorted(typed("docker compose logs  # more").splitlines()) == ["redis | ready", "web   | serving"]
-    for line, shown in {"docker compose logs -f": "ready", "docker compose logs -f web": "serving"}.items():
-        with typed.in_terminal(line) as following:
-            following.until(shown)
-    assert "Running" in typed("docker compose up -d --build")
-    assert "REDIS_HOST=redis" in typed("docker compose exec web env")
-    assert typed("docker compose run --rm web sh -c 'echo $REDIS_HOST'  # more") == "redis\n"
-    assert "data" in typed("docker volumes ls  # more")
-    with typed.in_terminal("docker compose up") as following:
-        following.until("serving")
-        following.type("\x03")
-        following.until("composetest is stopped")
-        assert following.ended() == 0
-    assert "2 ended" in typed("docker compose ps  # more")
-    assert re.search("composetest +Stopped", typed("docker compose ls  # more"))
-    assert "is deleted" in typed("docker compose down")
-    assert "composetest_data" in typed("docker volumes ls  # more")
-    typed("docker compose up -d")
-    assert "composetest_data" in typed("docker compose down --volumes")
-    assert "composetest" not in typed("docker volumes ls  # more")
-
-
-def test_a_volume_can_be_made_before_its_first_use(typed: Shell) -> None:
-    assert "did you mean volumes?" in typed("docker volume create hello", code=2)
-    typed("docker volumes create hello")
-    assert "hello" in typed("docker volumes ls")

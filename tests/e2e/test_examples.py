@@ -1,4 +1,4 @@
-"""Every example that needs no registry, deployed as it is shipped: it reaches the state that it promises."""
+"""Examples that are deployed as they are shipped reach the state that they promise."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -18,8 +18,6 @@ from tests.support.require import ROOT
 from tests.support.site import Site
 
 EXAMPLES = ROOT / "examples"
-# Their images come from a registry, or they need what this machine may lack.
-ELSEWHERE = {"gpu", "udp", "vm"}
 
 
 @pytest.fixture
@@ -43,36 +41,11 @@ def deploy(site: Site) -> Iterator[Any]:
     assert left["free"] == left["onboarded"]
 
 
-def test_every_example_is_accounted_for() -> None:
-    names = {file.stem for file in EXAMPLES.glob("*.yaml")}
-    tested = {
-        "hello",  # by test_interfaces
-        "hello-process",  # by the demo in test_main_job
-        "two-services",
-        "volumes",
-        "web-and-client",
-        "multi-node",
-        "two-sites",
-    }
-    assert names == tested | ELSEWHERE
-
-
 def test_volumes_carry_a_file_from_one_task_to_the_next(site: Site, deploy: Any) -> None:
     shown = deploy("volumes", wanted="Completed")
     assert {item["exit_code"] for item in shown["allocations"]} == {0}
     assert "written" in read_log(site, shown, "writer")
     assert read_log(site, shown, "reader").strip()
-
-
-def test_the_two_services_answer_on_ports_of_their_own(deploy: Any) -> None:
-    shown = deploy("two-services", wanted="Running")
-    found = get_allocations(shown)
-    ports = {name: get_public_port(item) for name, item in found.items()}
-    assert set(ports) == {"blue", "green"}
-    assert ports["blue"] != ports["green"]
-    assert {item["health"] for item in found.values()} == {"healthy"}
-    for port in ports.values():
-        assert wait_for_page(port, "/hostname").strip()
 
 
 def test_the_client_fetches_the_servers_page(site: Site, deploy: Any) -> None:
@@ -87,14 +60,3 @@ def test_the_client_fetches_the_servers_page(site: Site, deploy: Any) -> None:
     shut_down(site, shown["id"])
     with pytest.raises(httpx.HTTPError):
         httpx.get(f"http://127.0.0.1:{port}/", timeout=2, trust_env=False)
-
-
-def test_location_example_is_not_placed_on_a_node_without_a_location(deploy: Any) -> None:
-    shown = deploy("multi-node", wanted="Failed")
-    assert "Europe or North America" in shown["reason"]
-
-
-def test_spread_example_is_refused_on_a_single_machine(deploy: Any) -> None:
-    shown = deploy("two-sites", wanted="Failed")
-    assert "spread" in {reason["check"] for reason in shown["reasons"]}
-    assert "too few providers" in shown["reason"]

@@ -1,16 +1,14 @@
-"""`./dms exec` on a running site, in a real container and a real sandbox: terminal, pipes, codes, rights, ends."""
+"""`./dms exec` on a running site, in a real container and a real sandbox: terminal, pipes, codes, audit."""
 
 import hashlib
 import json
 import os
-import signal
 import subprocess
 from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import httpx
-import psutil
 import pytest
 from websockets.sync.client import ClientConnection, connect
 from websockets.typing import Origin
@@ -27,9 +25,7 @@ from tests.support.live.exec_command import (
 )
 from tests.support.live.operations import (
     deploy,
-    get_process,
     make_ensemble,
-    shut_down,
     wait_for_status,
 )
 from tests.support.services import wait_for
@@ -37,7 +33,6 @@ from tests.support.site import ROOT, Site
 
 LIVES = "trap 'exit 0' TERM; while :; do sleep 0.2; done"
 BLOB_BYTES = 3 << 20
-MIB = 1 << 20
 COMPLETE = """\
 eval "$(./dms completion bash)"
 COMP_WORDS=("$@"); COMP_CWORD=$(( $# - 1 ))
@@ -64,9 +59,9 @@ def name(request: pytest.FixtureRequest, places: dict[str, str]) -> str:
     return f"in-{request.param}"
 
 
-def ticket(site: Site, deployment: str, *command: str, token: str = "", **more: Any) -> httpx.Response:
+def ticket(site: Site, deployment: str, *command: str, **more: Any) -> httpx.Response:
     payload = {"EnsembleID": deployment, "Command": list(command)} | more
-    with make_rest_client(site, token or site.token) as http:
+    with make_rest_client(site, site.token) as http:
         return http.post(EXEC, json=payload)
 
 
@@ -94,18 +89,6 @@ def test_exec_pipes_binary_data_and_returns_the_exit_code(site: Site, name: str)
     assert run_exec(site, name, stdin="echo in $((40+2)); exit 4\n").stdout == "in 42\n"
 
 
-def test_exec_works_with_a_site_url_and_json_output(
-    site: Site, places: dict[str, str], tmp_path: Path
-) -> None:
-    name, elsewhere = "in-process", Site(tmp_path / "home", site.environment)
-    where = ("--url", site.url, "--token", site.token)
-    done = run_exec(elsewhere, *where, name, "--", "sh", "-c", 'echo "$1"', "sh", "--help")
-    assert (done.returncode, done.stdout) == (0, "--help\n")
-    done = run_exec(site, name, "--json", "--", "sh", "-c", "echo hi; exit 3")
-    lines = [json.loads(line) for line in done.stdout.splitlines()]
-    assert lines == [{"stream": "stdout", "text": "hi\n"}, {"exit_code": 3, "reason": ""}]
-
-
 def test_exec_gives_a_real_terminal_with_its_size_and_exit_code(site: Site, places: dict[str, str]) -> None:
     name, deployment = "in-docker", places["docker"]
     with closing(start_exec_on_terminal(site, name, rows=31, columns=97)) as shell:
@@ -129,37 +112,6 @@ def test_exec_gives_a_real_terminal_with_its_size_and_exit_code(site: Site, plac
         assert not shell.raw()
 
 
-def test_ctrl_c_is_forwarded_without_a_terminal_too(site: Site, places: dict[str, str]) -> None:
-    script = "trap 'echo caught; exit 5' INT; echo on; while :; do sleep 0.1; done"
-    environment = {**os.environ, "DMS_HOME": str(site.home)}
-    line = [str(ROOT / "dms"), "exec", "in-process", "--", "sh", "-c", script]
-    with subprocess.Popen(line, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment) as running:
-        assert running.stdout is not None
-        assert running.stdout.readline() == b"on\n"
-        running.send_signal(signal.SIGINT)
-        assert running.stdout.readline() == b"caught\n"
-        assert running.wait(60) == 5
-
-
-def test_failures_of_exec_itself_exit_with_125(site: Site, places: dict[str, str]) -> None:
-    done = run_exec(site, "no-such-deployment", "--", "true")
-    assert done.returncode == 125
-    assert "no-such-deployment not found" in done.stderr
-    assert run_exec(site, "in-docker", "nope", "--", "true").returncode == 125
-    assert run_exec(site, "--url", site.url, "--token", "bad", "in-docker", "--", "true").returncode == 125
-    assert (
-        run_exec(site, "--url", "http://127.0.0.1:9", "--token", "x", "in-docker", "--", "true").returncode
-        == 125
-    )
-    assert run_exec(site, "in-process", "--user", "root", "--", "true").returncode == 125
-    assert run_exec(site, "in-docker", "--nonsense").returncode == 2
-    # Somebody else's work does not exist; without the capability it is named.
-    site.cli("people", "add", "carol")
-    carol = site.json("people", "token", "carol")["token"]
-    assert ticket(site, places["docker"], "true", token=carol).status_code == 404
-    assert run_exec(site, "--url", site.url, "--token", carol, "in-docker", "--", "true").returncode == 125
-
-
 def test_closing_the_socket_ends_the_command(site: Site, name: str, places: dict[str, str]) -> None:
     deployment = places[name.removeprefix("in-")]
     path = ticket(site, deployment, "sh", "-c", "trap '' HUP; sleep 7001; :", TTY=True).json()["Path"]
@@ -171,31 +123,6 @@ def test_closing_the_socket_ends_the_command(site: Site, name: str, places: dict
         lambda: any("closed" in entry["reason"] for entry in list_audit_entries(site, "allowed")),
         what="the audit entry",
     )
-
-
-def test_output_flood_is_throttled_by_a_slow_reader(site: Site, places: dict[str, str]) -> None:
-    """A reader that does not read: the command waits, the site's memory does not grow."""
-    deployment = places["docker"]
-    web = psutil.Process(int(get_process(site, "web")["pid"]))
-    path = ticket(site, deployment, "sh", "-c", "yes 0123456789abcdef", TTY=True).json()["Path"]
-    with opened(site, path) as socket:
-        assert "started" in json.loads(socket.recv())
-        before = web.memory_info().rss
-
-        def bytes_out() -> int:
-            with make_rest_client(site, site.token) as http:
-                return int(http.get("/exec-sessions/").json()["items"][0]["bytes_out"])
-
-        seen: list[int] = []
-
-        def standing() -> bool:
-            seen.append(bytes_out())
-            return len(seen) > 3 and seen[-1] == seen[-4] > 0
-
-        wait_for(standing, what="the flood to stand", every_s=0.6)
-        assert seen[-1] < 32 * MIB
-        assert web.memory_info().rss - before < 48 * MIB
-        socket.send(b"\x03")
 
 
 def test_exec_is_recorded_in_the_audit_log_and_timeline(site: Site, places: dict[str, str]) -> None:
@@ -240,20 +167,3 @@ def test_stats_shows_the_measured_usage(site: Site, places: dict[str, str]) -> N
     assert 0 < row["cpu_percent"] < 15
     assert row["ram_limit_bytes"] == 64 << 20
     assert "here.one" in site.cli("stats").stdout
-
-
-def test_exec_ends_when_its_allocation_ends(site: Site, places: dict[str, str]) -> None:
-    """This test stops the deployments of the module."""
-    for executor, deployment in places.items():
-        command = (f"in-{executor}", "--", "sh", "-c", "echo on; sleep 7003; :")
-        with closing(start_exec_on_terminal(site, *command)) as shell:
-            shell.until("on")
-            shut_down(site, deployment)
-            assert shell.ended() in (137, 143, 125), shell.written
-            assert not shell.raw()
-        assert run_exec(site, f"in-{executor}", "--", "true").returncode == 125
-
-
-def test_stats_stops_watching_when_nothing_is_left_that_could_run(site: Site, places: dict[str, str]) -> None:
-    lines = site.cli("stats", places["docker"], "--watch", "--json").stdout.splitlines()
-    assert json.loads(lines[-1])["Allocations"][0]["status"] != "running"

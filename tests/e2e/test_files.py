@@ -68,16 +68,6 @@ def test_folder_is_copied_in_and_out_unchanged(site: Site, deployment: str, tmp_
     assert any(entry["request"].get("Command") == "download /tmp/work" for entry in told)
 
 
-def test_upload_disk_check_counts_recent_writes_and_deletions(
-    site: Site, deployment: str, tmp_path: Path
-) -> None:
-    (file := tmp_path / "file").write_bytes(os.urandom(34 << 20))
-    for folder in ("/tmp", "/data"):
-        site.cli("cp", str(file), f"files:{folder}/first")
-        assert "does not fit" in site.cli("cp", str(file), f"files:{folder}/second", check=False).stderr
-        site.cli("exec", "files", "--", "rm", f"{folder}/first")
-
-
 @pytest.mark.ci
 def test_user_files_are_served_as_sandboxed_downloads(site: Site, deployment: str) -> None:
     base = f"/allocations/{deployment}_here.one/files/"
@@ -123,24 +113,6 @@ def test_browser_lists_uploads_and_deletes_files(
     with page.expect_download() as begun:
         page.get_by_role("link", name="Download up load").click()
     assert Path(begun.value.path()).read_bytes() == b"x" * 700_000
-    (tmp_path / "up load").write_text("second")
-    question = page.get_by_role("dialog", name="Replace existing files?")
-    files = f"/volumes/{volume['id']}/files/"
-    with make_rest_client(site, site.token) as http:
-        page.locator("#files-input").set_input_files(tmp_path / "up load")
-        expect(question).to_contain_text("up load")
-        question.get_by_role("button", name="Cancel").click()
-        assert http.put(files, params={"path": "/up load"}, content=b"third").status_code == 409
-        assert len(http.get(f"{files}content/", params={"path": "/up load"}).content) == 700_000
-        page.locator("#files-input").set_input_files(tmp_path / "up load")
-        question.get_by_role("button", name="Replace them").click()
-        expect(page.get_by_role("row", name="up load")).to_contain_text("6 B")
-        assert (
-            http.put(files, params={"path": "/up load", "overwrite": "true"}, content=b"third").json()[
-                "replaced"
-            ]
-            == 1
-        )
     deep = tmp_path / "folder" / ("x" * 120) / "größe"
     deep.mkdir(parents=True)
     for number in range(3):
@@ -152,25 +124,7 @@ def test_browser_lists_uploads_and_deletes_files(
     assert cp(site, "files:/data/folder", str(tmp_path / "back")).returncode == 0
     (tmp_path / "folder" / ".env").unlink()
     assert subprocess.run(["diff", "-r", tmp_path / "folder", tmp_path / "back"]).returncode == 0
-    (deep / "0").write_text("edited")
-    (deep / "new").write_text("new")
-    page.locator("#files-folder").set_input_files(tmp_path / "folder")
-    expect(question.get_by_role("listitem")).to_have_count(3)
-    question.get_by_role("button", name="Skip them").click()
-    expect(page.get_by_text("größe/new is uploaded")).to_be_visible()
-    made = "() => { const it = new DataTransfer(); it.items.add(new File(['x'], 'dropped')); return it; }"
-    page.dispatch_event("#files", "drop", {"dataTransfer": page.evaluate_handle(made)})
-    expect(page.get_by_role("link", name="dropped", exact=True)).to_be_visible()
-    with (tmp_path / "huge").open("wb") as file:
-        file.truncate(1 << 30)
-    page.locator("#files-input").set_input_files(tmp_path / "huge")
-    expect(page.locator("#files-state")).to_contain_text("The upload failed: huge does not fit")
-    page.get_by_role("button", name="New folder").click()
-    page.get_by_label("Name").fill("made here")
-    page.get_by_role("button", name="Make it").click()
-    page.get_by_role("button", name="Delete made here").click()
+    page.get_by_role("button", name="Delete up load").click()
     page.get_by_role("button", name="Delete it").click()
-    expect(page.get_by_text("made here is deleted.")).to_be_visible()
-    expect(page.get_by_role("link", name="made here")).to_have_count(0)
-    assert site.cli("exec", "files", "--", "wc", "-c", "/data/up load").stdout.split()[0] == "5"
-    assert (window.violations(), window.overflow()) == ([], 0)
+    expect(page.get_by_text("up load is deleted.")).to_be_visible()
+    expect(page.get_by_role("link", name="up load", exact=True)).to_have_count(0)

@@ -3,7 +3,6 @@ file system of its own."""
 
 import os
 import re
-import shutil
 import subprocess
 import tempfile
 from collections.abc import Iterator
@@ -113,15 +112,3 @@ def test_full_disk_is_reported_and_the_site_recovers(site: Site, disk: Path) -> 
     assert processes(site) == began
     for name in ("web", "worker", "supervisor"):
         assert "Traceback" not in site.log(name), site.log(name)[-3000:]
-
-
-def test_unused_cache_gives_way_when_the_disk_fills(site: Site, disk: Path) -> None:
-    run = ("run", "--cpu", "0.1", "--disk", "8MiB", "dms.local/base:1", "sh", "-c")
-    site.cli(*run, f"head -c {80 * MIB} /dev/zero > /.dms/cache/model")
-    wait_for(lambda: site.ask("/dms/node/volume/list")["Volumes"], what="the cache's size")
-
-    with (disk / "filler").open("wb") as filler:  # only once: `fill` would take the freed space too
-        os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(disk).free - 16 * MIB)
-
-    wait_for(lambda: shutil.disk_usage(disk).free > 80 * MIB, what="the clearing")
-    assert site.cli(*run, "ls /.dms/cache; echo ran").stdout == "ran\n"

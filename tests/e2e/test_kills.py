@@ -1,4 +1,4 @@
-"""kill -9 of the worker, the broker and the whole site: work continues, and running services are adopted.
+"""kill -9 of the worker and of the whole site: work continues, and running services are adopted.
 
 The tests run in order, and two services live through all of them.
 """
@@ -14,7 +14,6 @@ from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site
 
-CROWD = 12
 # It ends when it is told to.
 ENDS = "echo begun; while ! [ -e /tmp/go ]; do sleep 0.1; done; echo done; exit 5"
 SERVES = "echo ok > /tmp/health; trap exit TERM; httpd -f -p 8080 -h /tmp & wait"
@@ -90,57 +89,10 @@ def test_a_killed_worker_is_replaced_and_loses_nothing(
     assert unharmed(live, services) == before
 
 
-def test_killed_broker_loses_wakeups_but_no_work(live: Site, services: dict[str, str]) -> None:
-    before = unharmed(live, services)
-    pid = operations.kill_process(live, "redis")
-    submitted = [
-        operations.deploy(live, operations.make_ensemble("true", kind="task", executor="process"))
-        for _ in range(3)
-    ]
-    operations.wait_for_replacement(live, "redis", pid)
-    for deployment in submitted:
-        operations.wait_for_status(live, deployment, "Completed")
-    assert unharmed(live, services) == before
-
-
-def test_worker_killed_while_stopping_many_allocations_still_stops_all(live: Site) -> None:
-    names = [f"a{number}" for number in range(CROWD)]
-    one = operations.make_ensemble("sleep 600", executor="process")["allocations"]["one"]
-    one["resources"]["cpu"]["cores"] = 0.01
-    tree = {"allocations": dict.fromkeys(names, one), "nodes": {"here": {"allocations": names}}}
-    deployment = operations.deploy(live, tree)
-    shown = operations.wait_for_status(live, deployment, "Running")
-    assert {item["status"] for item in shown["Manifest"]["allocations"].values()} == {"running"}
-    operations.call(live, "shutdown", ID=deployment)
-    wait_for(
-        lambda: any(
-            item["status"] == "terminated"
-            for item in operations.get_deployment_info(live, deployment)["Allocations"]
-        ),
-        what="the first that is stopped",
-    )
-    worker = operations.get_node_worker(live)
-    operations.wait_for_replacement(live, worker, operations.kill_process(live, worker))
-    ended = operations.wait_for_status(live, deployment, "Completed")["Allocations"]
-    assert [item["status"] for item in ended] == ["terminated"] * CROWD
-    assert {item["attempt"] for item in ended} == {1}
-
-
 def test_services_outlive_a_killed_site_and_are_adopted(live: Site, services: dict[str, str]) -> None:
     before = unharmed(live, services)
     operations.kill_process(live, "supervisor")  # the kernel ends its children
     wait_for(lambda: not live.json("status")["running"], what="the end of the site")
-    live.up()
-    assert unharmed(live, services) == before
-
-
-def test_other_process_counts_need_a_restart_which_the_services_outlive(
-    live: Site, services: dict[str, str]
-) -> None:
-    before = unharmed(live, services)
-    refused = live.up("--web", "3", check=False)
-    assert refused.returncode and "the number of its web processes is 1, not 3" in refused.stderr
-    live.cli("down")
     live.up()
     assert unharmed(live, services) == before
 

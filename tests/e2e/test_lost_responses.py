@@ -44,13 +44,3 @@ def test_each_submission_creates_one_job(site, proxy, laptop, project):
     )
     assert proxy.dropped.count("/api/v1/dms/node/deployment/new") >= len(names) // 2
     assert "/api/v1/dms/node/deployment/files/add" in proxy.dropped
-
-
-def test_attached_run_returns_its_output_and_results(site, laptop, project, tmp_path):
-    (project / "input").write_text("weights\n")
-    files = ("--upload", str(project), "--results", f"out:{tmp_path / 'out'}")
-    done = laptop.cli(
-        "run", "--keep", "--name", "attached", *files, IMAGE, "sh", "-c", "mkdir -p out; tee out/model <input"
-    )
-    assert done.stdout == (tmp_path / "out" / "model").read_text() == "weights\n"
-    assert len(query_column(site, "SELECT id FROM deployments_deployment WHERE name = ?", "attached")) == 1

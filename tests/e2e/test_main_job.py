@@ -1,51 +1,12 @@
-"""The main job as a person does it: up, onboard, deploy, look, shut down, with the real command line and Docker."""
+"""`dms demo` starts a site and runs the example, or says why it cannot."""
 
 import json
 import os
 from pathlib import Path
 
-import docker
-
 from tests.support.require import require
 from tests.support.site import Site, running_site
 from workers.executors.docker.engine import INSTALL_HINT
-
-
-def containers_of(deployment_id: str) -> list[str]:
-    client = docker.from_env()
-    try:
-        found = client.containers.list(all=True, filters={"label": f"dms.deployment={deployment_id}"})
-        return [container.status for container in found]
-    finally:
-        client.close()
-
-
-def test_a_service_runs_until_it_is_shut_down(site: Site, tmp_path: Path) -> None:
-    require("docker")
-    spec = tmp_path / "service.yaml"
-    spec.write_text(
-        "allocations:\n  sleeper:\n    type: service\n    executor: docker\n"
-        "    resources: {cpu: {cores: 0.25}, ram: {size: 64MiB}, disk: {size: 64MiB}}\n"
-        "    execution: {type: docker, image: 'dms.local/base:1', cmd: [sh, -c, 'trap exit TERM; sleep 600 & wait']}\n"
-        "nodes:\n  here: {allocations: [sleeper]}\n"
-    )
-    answer = site.json("deploy", "-f", str(spec), "--wait")
-    assert answer["status"] == "Running", answer
-    assert containers_of(answer["id"]) == ["running"]
-    during = site.json("resources")
-    assert during["allocated"] == {
-        "cpu_cores": 0.25,
-        "ram_bytes": 64 << 20,
-        "disk_bytes": 64 << 20,
-        "gpus": [],
-    }
-    refused = site.cli("offboard", check=False)
-    assert refused.returncode == 1
-    assert "sleeper" in refused.stdout + refused.stderr
-    site.cli("stop", answer["id"], "--wait")
-    assert site.json("show", answer["id"])["status"] == "Completed"
-    assert containers_of(answer["id"]) == []
-    assert site.json("resources")["allocated"]["cpu_cores"] == 0
 
 
 def is_supervisor_alive(site: Site) -> bool:

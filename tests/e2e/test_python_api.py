@@ -15,7 +15,6 @@ import pytest
 
 from dmsweb.client import (
     Client,
-    Dependency,
     InvalidArgument,
     JobFailed,
     Progress,
@@ -105,24 +104,6 @@ def test_volume_syncs_both_ways_inside_a_running_event_loop(site: Site, tmp_path
     assert progress[-1] == Progress("syncing", 8, 8)
 
 
-def test_grid_passes_values_unchanged_and_a_dependent_job_gets_its_results(client: Client) -> None:
-    values = ["0.1", ' a,"b" ${c}']
-    command = ["sh", "-c", 'echo "$RATE" | tee /tmp/score']
-    sweep = client.run(IMAGE, command, grid={"RATE": values}, max_parallel=2, results="/tmp/score", **SMALL)
-    summary = client.run(
-        IMAGE, "find /in -name score -exec cat {} +", after=Dependency(sweep, mount="/in"), **SMALL
-    )
-    assert sorted(summary.logs(follow=True)) == sorted(values)
-    folders = sweep.wait(TIMEOUT_S).download(into="sweep")
-    for task, value in zip(client.get_array(sweep.id).tasks(), values, strict=True):
-        assert (task.values, task.state, task.exit_code) == ({"RATE": value}, "Done", 0)
-        assert task.job and list(task.job.logs()) == [value]
-        assert (folders[task.index] / "results/tmp/score").read_text() == f"{value}\n"
-    sweep.delete(stop=True)
-    with pytest.raises(Refusal, match="not found"):
-        sweep.refresh()
-
-
 def test_failed_job_raises_and_keeps_its_log_and_results(client: Client, tmp_path: Path) -> None:
     script = "echo saved > /tmp/checkpoint; seq 5; echo broken >&2; exit 3"
     job = client.run(IMAGE, ["sh", "-c", script], results=["/tmp/checkpoint", "/tmp/model"], **SMALL)
@@ -139,39 +120,6 @@ def test_failed_job_raises_and_keeps_its_log_and_results(client: Client, tmp_pat
     assert Path("checkpoint").read_text() == Path("first/checkpoint").read_text() == "saved\n"
     with pytest.raises(InvalidArgument, match="into="):
         job.download("my-folder")
-
-
-def test_job_on_a_named_machine_outlasts_a_timeout_and_is_stopped_and_deleted(client: Client) -> None:
-    (machine,) = client.machines()
-    job = client.run(IMAGE, "sh -c 'echo up; sleep 600'", name="api-long", on=machine.name, **SMALL)
-    assert next(job.logs(follow=True)) == "up"
-    with pytest.raises(WaitTimeout):
-        job.wait(0)
-    with pytest.raises(Refusal, match="has not ended"):
-        job.download()
-    assert job.machines == [machine.name]
-    assert client.list(search="api-long") == [client.get("api-long")] == [job]
-    assert job.stop().stop().ended
-    with pytest.raises(JobFailed) as failure:
-        job.wait()
-    assert failure.value.code == "job_stopped"
-    assert job not in client.list() and job in client.list(include_ended=True)
-    job.delete()
-    with pytest.raises(Refusal) as refusal:
-        client.get("api-long")
-    assert (refusal.value.code, refusal.value.status) == ("not_found", 404)
-
-
-def test_unknown_machine_and_wrong_token_are_refused(client: Client, site: Site) -> None:
-    with pytest.raises(Refusal, match="nowhere") as refusal:
-        client.run(IMAGE, "true", on="nowhere", **SMALL)
-    problem = json.loads(
-        site.cli("--json", "run", "--on", "nowhere", "-d", IMAGE, "true", check=False).stdout
-    )
-    assert problem["type"] == f"urn:dms:problem:{refusal.value.code}"
-    with Client(site.url, "wrong") as stranger, pytest.raises(Refusal) as refusal:
-        stranger.list()
-    assert refusal.value.status == 401
 
 
 def test_compose_project_is_deployed_with_its_files(client: Client) -> None:

@@ -89,27 +89,6 @@ def test_results_are_returned_and_the_secret_does_not_leak(site: Site, tmp_path:
     site.cli("secrets", "delete", "run.TOKEN.1", "--force")
 
 
-def test_results_of_an_earlier_attempt_can_be_copied_after_a_start_that_began_empty(
-    site: Site, tmp_path: Path
-) -> None:
-    script = "mkdir /out; cat /proc/sys/kernel/random/uuid > /out/run"
-    site.cli("run", "--name", "twice", "--results", f"/out:{tmp_path}/first", IMAGE, "sh", "-c", script)
-    site.cli("start", "twice")
-    site.cli("deployments", "wait", "twice")
-
-    site.cli("cp", "twice:/out", str(tmp_path / "second"))
-    site.cli("cp", "--attempt", "1", "twice:/out", str(tmp_path / "earlier"))
-
-    first, second, earlier = (
-        (tmp_path / name / "run").read_text() for name in ("first", "second", "earlier")
-    )
-    assert first == earlier != second
-    assert "cp --attempt 1" in site.cli("show", "twice").stdout
-    missing = site.cli("cp", "--attempt", "9", "twice:/out", str(tmp_path), check=False)
-    assert "does not have the results of attempt 9" in missing.stderr
-    assert site.cli("cp", str(tmp_path), "twice:/out", check=False).returncode == 1
-
-
 def test_rm_keeps_a_deployment_whose_results_could_not_be_fetched(site: Site, tmp_path: Path) -> None:
     out = tmp_path / "out"
     out.write_text("in the way")

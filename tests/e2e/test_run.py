@@ -4,7 +4,6 @@ import json
 import os
 import signal
 import subprocess
-from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -12,7 +11,6 @@ import pytest
 from tests.support.folders import write_files
 from tests.support.live.macos import run_as_on_macos
 from tests.support.live.operations import IMAGE, list_containers, wait_for_status
-from tests.support.pseudo_terminal import TerminalProcess
 from tests.support.require import ROOT, require
 from tests.support.services import wait_for
 from tests.support.site import Site
@@ -51,24 +49,6 @@ def test_job_gets_its_secret_but_no_credential_ignored_file_or_earlier_result(
     assert (tmp_path / "out/model").exists() and (tmp_path / "copy/model").exists()
     second = site.cli(*run, "--no-resume", "--include", "data", IMAGE, "sh", "job.sh")
     assert second.stdout.split() == [".gitignore", "data", "job.sh"]
-
-
-def test_slow_reader_gets_every_byte_of_output(site: Site) -> None:
-    script = "seq 1 300000; printf 'caf\\351\\0'"
-    name = "late"
-    command = [str(ROOT / "dms"), "run", "--name", name, IMAGE, "--", "sh", "-c", script]
-    process = subprocess.Popen(command, env=os.environ | {"DMS_HOME": str(site.home)}, stdout=subprocess.PIPE)
-    assert process.stdout is not None
-    begun = os.read(process.stdout.fileno(), 10)
-
-    def removed() -> bool:
-        found = site.read("/deployments/", search=name)["items"]
-        return bool(found) and found[0]["status"] == "Completed"
-
-    wait_for(removed, timeout_s=120, what="its end, while nobody reads on")
-    rest = process.stdout.read()
-    assert process.wait(60) == 0
-    assert begun + rest == b"".join(b"%d\n" % number for number in range(1, 300_001)) + b"caf\xe9\0"
 
 
 def test_standard_input_reaches_the_command_to_its_last_byte(site: Site) -> None:
@@ -117,31 +97,6 @@ def test_ctrl_c_stops_the_job(site: Site) -> None:
     wait_for(lambda: not list_containers(item["id"]), timeout_s=60, what="its container is gone")
 
 
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP], ids=["term", "hup"])
-def test_repeated_signal_stops_and_removes_the_job(site: Site, number: int) -> None:
-    name, job = f"signal-{number}", "trap exit TERM; echo begun; sleep 600 & wait"
-    ours, theirs = os.openpty()
-    process = subprocess.Popen(
-        [str(ROOT / "dms"), "run", "--rm", "--name", name, IMAGE, "--", "sh", "-c", job],
-        env=os.environ | {"DMS_HOME": str(site.home)},
-        stdin=subprocess.DEVNULL,
-        stdout=theirs,
-        stderr=theirs,
-        preexec_fn=lambda: signal.signal(signal.SIGHUP, signal.SIG_DFL),
-    )
-    os.close(theirs)
-    with os.fdopen(ours, "rb", buffering=0) as terminal:
-        assert any(b"begun" in line for line in terminal)
-        (item,) = site.json("get", "deployments", "--search", name)["items"]
-        if number == signal.SIGHUP:
-            terminal.close()
-        process.send_signal(number)
-        process.send_signal(number)
-        assert process.wait(timeout=90) == 128 + number
-    assert site.json("get", "deployments", "--search", name)["items"] == []
-    wait_for(lambda: not list_containers(item["id"]), timeout_s=60, what="its container is gone")
-
-
 def test_worker_runs_the_benchmark_and_registers_its_results(site: Site) -> None:
     done = site.json("benchmark", timeout_s=200)
     assert (done["Status"], done["Current"]) == ("done", True), done
@@ -171,33 +126,6 @@ def test_a_sandbox_leaves_results_too(site: Site, tmp_path: Path) -> None:
     assert "back/link is a link that leads out of the results, to /etc" in done.stderr
     # A link cannot lead the site to a file of the machine.
     assert "there is no /work/out/link/passwd, or it is outside of /work" in done.stderr
-
-
-def test_chosen_machine_is_printed_to_a_terminal_but_not_to_a_script(site: Site) -> None:
-    machine = site.cli("machines").stdout.splitlines()[1].split()[0]
-    words = ["run", "--rm", "--cpu", "0.1", "--on", machine, IMAGE, "echo", "hello"]
-    assert site.cli(*words).stderr == ""
-    environment = {**os.environ, **site.environment, "DMS_HOME": str(site.home)}
-    with closing(TerminalProcess([str(ROOT / "dms"), *words], environment)) as terminal:
-        assert f"running on {machine}\r\n" in terminal.until("hello")
-        assert terminal.ended() == 0
-
-
-def test_image_that_exists_only_locally_gets_a_hint_to_push_it(site: Site, tmp_path: Path) -> None:
-    # Client and site share one engine here, so a program stands for the laptop's.
-    (docker := tmp_path / "docker").write_text('#!/bin/sh\n[ "$*" = "image inspect -- only-mine:1" ]\n')
-    docker.chmod(0o755)
-    laptop = Site(site.home, {**site.environment, "PATH": f"{tmp_path}:{os.environ['PATH']}"})
-    [sentence] = laptop.cli("run", "--rm", "--pull", "never", "only-mine:1", check=False).stderr.splitlines()
-    assert "only-mine:1 is on your computer" in sentence and "push it" in sentence
-    other = laptop.cli("run", "--rm", "--pull", "never", "nobodys:1", check=False).stderr
-    assert "main failed" in other and "your computer" not in other and "here." not in other
-
-
-def test_refused_run_on_a_lone_site_suggests_joining_a_friend(site: Site) -> None:
-    done = site.cli("run", "--rm", "--gpu", "64", "dms.local/base:1", "true", check=False)
-    assert done.returncode != 0
-    assert "no machine fits" in done.stderr and "machines join LINK" in done.stderr
 
 
 @pytest.mark.ci

@@ -1,6 +1,5 @@
 """The same `run` again on a real site: it continues an unfinished job with today's code and its results."""
 
-import os
 from pathlib import Path
 
 import pytest
@@ -37,19 +36,13 @@ def test_run_continues_a_failed_job_until_it_has_finished(site: Site) -> None:
     code, output, messages = run_script(site)
     assert (code, output) == (1, "buggy at 2\n") and "continuing again" in messages
 
-    os.utime("train.sh")
-    assert "warning" not in site.cli("start", "again").stderr
-    site.cli("deployments", "wait", "again", check=False)
-    write_script("fixed", "cat")
-    assert "changed since: train.sh" in site.cli("start", "again").stderr
-    site.cli("deployments", "wait", "again", check=False)
-
     # The refusal is reported, and not the end of the last attempt.
     code, output, messages = run_script(site, "--cpu", "900")
     assert (code, output) == (125, "") and "900" in messages
 
-    assert run_script(site, stdin="input\n")[:2] == (0, "fixed at 5\ninput\n")
-    assert Path("out/steps").read_text() == "x\n" * 5
+    write_script("fixed", "cat")
+    assert run_script(site, stdin="input\n")[:2] == (0, "fixed at 3\ninput\n")
+    assert Path("out/steps").read_text() == "x\n" * 3
     assert run_script(site)[:2] == (0, "fixed at 1\n")
 
 

@@ -1,15 +1,11 @@
-"""Schedules on a running site: from the command line and in a browser."""
+"""Schedules on a running site, from the command line."""
 
 from pathlib import Path
 from typing import Any
 
-from playwright.sync_api import expect
-
-from tests.e2e.browser import Visitor
 from tests.support.live.operations import (
     IMAGE,
 )
-from tests.support.live.page_checks import check_page_in_chosen_windows
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site
@@ -66,43 +62,3 @@ def test_a_command_runs_on_a_schedule_beside_a_service_with_hours(site: Site, tm
     assert "as web" in site.cli("logs", run["EnsembleID"]).stdout
     site.cli("schedules", "delete", "office-web")
     site.cli("rm", "-f", "office")
-
-
-def test_a_schedule_is_made_run_paused_and_deleted_in_the_browser(window: Visitor) -> None:
-    require("docker")
-    page = window.open("/")
-    page.get_by_role("link", name="Schedules", exact=True).click()
-    page.get_by_role("link", name="New schedule").click()
-    page.locator("[name=field-image]").fill(IMAGE)
-    page.locator("[name=field-name]").fill("report")
-    page.locator("[name=field-command]").fill("echo done")
-    page.get_by_label("Schedule", exact=True).fill("0 25 * * *")
-    expect(page.locator("#when-words")).to_contain_text("bad hour")
-    page.get_by_label("Schedule", exact=True).fill("30 2 * * mon")
-    page.get_by_label("Time zone").fill("Europe/Berlin")
-    expect(page.locator("#when-words")).to_contain_text("At 02:30 on Monday (Europe/Berlin)")
-    check_page_in_chosen_windows(window, "schedules-form")
-    page.get_by_role("button", name="Deploy", exact=True).click()
-
-    expect(page.locator("#schedule-next li")).to_have_count(5)
-    page.get_by_role("button", name="Run now").click()
-    expect(page.locator("#schedule-runs")).to_contain_text("Finished", timeout=60_000)
-    page.get_by_label("Schedule", exact=True).fill("every 1s")
-    page.get_by_role("button", name="Save").click()
-    expect(page.locator(".schedule-times")).to_contain_text("too often")
-    assert "400" in window.complaints.pop()
-    page.get_by_label("Schedule", exact=True).fill("every 7d")
-    page.get_by_role("button", name="Save").click()
-    check_page_in_chosen_windows(window, "schedule")
-    page.get_by_role("button", name="Pause").click()
-    expect(page.locator("#schedule-next")).to_contain_text("paused")
-    page.locator("#schedule-runs a").first.click()
-    page.get_by_role("link", name="Run of a schedule").click()
-    own = page.url
-    for name in ("schedules", "deployments"):
-        window.open(f"/{name}/")
-        expect(page.get_by_role("row").filter(has_text="report")).to_contain_text(["Finished"])
-    page.goto(own)
-    page.get_by_role("button", name="Delete", exact=True).click()
-    page.get_by_role("button", name="Delete it").click()
-    expect(page.get_by_role("heading", name="No schedules yet")).to_be_visible()

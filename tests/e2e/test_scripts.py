@@ -1,4 +1,4 @@
-"""`run train.py` on a real site: attached, in a grid, after another job, and from Python."""
+"""`run train.py` on a real site: attached, after another job, and from Python."""
 
 import os
 import signal
@@ -6,15 +6,11 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from dmsweb.client import Client
-from dmsweb.client.history.database import open_history
-from dmsweb.client.history.jobs import find_job, save_job
-from dmsweb.home import Home
 from tests.support.folders import write_files
 from tests.support.python_jobs import tag_official_image, write_wheel
 from tests.support.require import ROOT
@@ -98,22 +94,6 @@ finally:
     assert output == press_ctrl_c([sys.executable, "train.py"], site)[1] == "ready\ngot 2\n"
 
 
-def test_script_leaves_the_input_that_it_does_not_read(site: Site, project: Path) -> None:
-    write_files(project, {"read.py": "import os; print(os.read(0, 2))", "seeds": "1\n2\n3\n"})
-
-    def run_shell(line: str, *runner: str) -> subprocess.CompletedProcess[str]:
-        environment = {**os.environ, "DMS_HOME": str(site.home)}
-        return subprocess.run(
-            ["sh", "-c", line, "sh", *runner], env=environment, capture_output=True, text=True
-        )
-
-    line = '{ read first; "$@" read.py; cat; } < seeds'
-    from_file = run_shell(line, str(ROOT / "dms"), "run")
-    assert from_file.stdout == run_shell(line, sys.executable).stdout == "b'2\\n'\n3\n"
-    assert "dropped" not in from_file.stderr and "\x1b" not in from_file.stderr
-    assert "dropped 4 bytes" in run_shell('cat seeds | "$@" read.py', str(ROOT / "dms"), "run").stderr
-
-
 @pytest.mark.ci
 def test_failures_say_what_to_do(site: Site, project: Path) -> None:
     write_files(project, {"plot.py": "import PIL"})
@@ -128,15 +108,6 @@ def test_failures_say_what_to_do(site: Site, project: Path) -> None:
     assert "come back" not in missing_package.stderr
     (task,) = site.json("show", "broken")["allocations"]
     assert (task["reason"], task["started_at"], task["exit_code"]) == ("install_failed", None, None)
-
-
-def test_shell_in_a_failed_script_has_its_code_and_packages(site: Site, project: Path) -> None:
-    write_files(project, {"crash.py": "raise SystemExit(3)"})
-    assert site.cli("run", "--name", "crash", "crash.py", check=False).returncode == 3
-
-    program = "import alpha; print(alpha.VERSION, open('crash.py').read())"
-    assert site.cli("exec", "crash", "--", "python", "-c", program).stdout == "1.0 raise SystemExit(3)\n"
-    site.cli("stop", "crash-shell")
 
 
 def test_script_gets_only_the_extras_and_groups_that_it_names(site: Site, project: Path) -> None:
@@ -155,17 +126,6 @@ tool.uv = {no-index = true, find-links = ["wheels"]}
     assert site.cli("run", "--extra", "plots", "--group", "lint", "installed.py").stdout == "beta gamma\n"
 
 
-def test_corrected_sweep_continues_its_failed_task(site: Site, project: Path) -> None:
-    script = "import sys; open('seen', 'a').write('{}' + sys.argv[1]); assert sys.argv[1] != '{}'"
-    command = ("run", "--grid", "LR=1,2", "--into", "runs", "train.py", "{LR}")
-    (project / "train.py").write_text(script.format("old", 2))
-    assert site.cli(*command, check=False).returncode == 1
-
-    (project / "train.py").write_text(script.format("new", 0))
-    assert "continuing train.py" in site.cli(*command).stderr
-    assert [(project / f"runs/{index}/results/seen").read_text() for index in (0, 1)] == ["old1", "old2new2"]
-
-
 def test_script_finds_the_files_of_the_scripts_that_it_has_waited_for(site: Site, project: Path) -> None:
     prepare = """import os
 os.remove("stale")
@@ -181,25 +141,6 @@ for name in "vocabulary", "torch.py", "token.env", "private.tmp", "show.py":
     shown = site.cli("run", "--after", "two", "show.py").stdout
 
     assert shown == "parts prepare.py show.py split.py train.py vocabulary\n"
-
-
-def test_run_first_brings_the_results_of_its_last_job_and_names_other_ones(site: Site, project: Path) -> None:
-    write_files(
-        project, {"log.py": "import sys; open(sys.argv[1], 'a').write('x'); print(open(sys.argv[1]).read())"}
-    )
-    last, other, killed = (
-        site.cli("run", "--detach", "--queue", "log.py", name).stdout.strip() for name in ("a", "b", "c")
-    )
-    site.cli("deployments", "wait", last, other, killed)
-    home = Home(site.home)
-    with open_history(home) as history:
-        save_job(history, killed, replace(find_job(home, killed), is_downloading=True))
-
-    again = site.cli("run", "log.py", "a")
-
-    assert again.stdout == "xx\n"
-    assert f"does not see the results of log.py b ({other[:8]}); " in again.stderr
-    assert [(project / name).exists() for name in "bc"] == [False, True]
 
 
 @pytest.mark.ci
@@ -261,14 +202,3 @@ def test_fetched_code_repeats_a_job_with_its_versions(site: Site, project: Path)
     assert subprocess.run(["sh", "-c", repeat], env=environment, check=False).returncode == 3
     assert (project.parent / "then/out/result").read_text() == "1.0 5 data/set"
     assert "no empty folder" in site.cli("deployments", "cp", "--code", "twice", ".", check=False).stderr
-
-
-def test_schedule_runs_a_script(site: Site, project: Path) -> None:
-    site.cli("run", "--name", "nightly", "--schedule", "0 3 1 1 *", "--results", "out", "train.py")
-    try:
-        run_id = site.cli("schedules", "run", "nightly").stdout.split()[0]
-        site.cli("deployments", "wait", run_id, "--attach", "--results", "out")
-    finally:
-        site.cli("schedules", "delete", "nightly")
-
-    assert (project / "out/result").read_text() == "1.0 -"

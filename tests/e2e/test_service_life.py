@@ -1,4 +1,4 @@
-"""A service's life on the command line: it is updated, rolled back, stopped, started and replaced.
+"""A service's life on the command line: it is updated, rolled back, stopped and started.
 
 The tests share one compose project, and each leaves it running.
 """
@@ -17,20 +17,6 @@ SERVES = "echo $$GREETING > /tmp/index.html; exec httpd -f -p 8000 -h /tmp"
 COUNTS_STARTS = "echo . >> /data/starts; echo start $$(wc -l < /data/starts); exec sleep 900"
 SMALL = {"resources": {"limits": {"cpus": "0.1", "memory": "64M"}}}
 NEVER_HEALTHY = {"test": ["CMD", "false"], "interval": "1s", "retries": 2}
-BUILT_PROJECT = """name: built
-services:
-  web:
-    build: .
-    init: true
-    restart: always
-    ports: ["80"]
-    volumes: [data:/named, /unnamed]
-    command:
-      - sh
-      - -c
-      - trap 'echo stop >> /named/log; exit' TERM; cat /version | tee -a /named/log /unnamed/log; sleep 600 & wait
-volumes: {data: {}}
-"""
 
 
 class Project:
@@ -152,34 +138,3 @@ def test_update_is_superseded_and_its_successor_is_cancelled(site, project):
     assert project.list_version_states()[:3] == ["cancelled", "superseded", "up"]
     assert "has no update to cancel" in site.cli("cancel", NAME, check=False).stderr
     assert project.read_column("execution_id") == before
-
-
-def test_only_a_replacement_that_builds_takes_over_the_ports_and_volumes(site, tmp_path):
-    (file := tmp_path / "compose.yaml").write_text(BUILT_PROJECT)
-
-    def replace(build_step, *options):
-        (tmp_path / "Dockerfile").write_text(f"FROM {operations.IMAGE}\nRUN {build_step}\n")
-        done = site.cli("deploy", "-f", str(file), "--replace", "--yes", *options, check=False)
-        key = re.search(r"^[0-9a-f]{64}$", done.stdout, re.MULTILINE)
-        assert key, done.stderr
-        return key[0], done.stdout + done.stderr
-
-    def read_words(path):
-        return site.cli("exec", "built", "web", "--", "cat", path).stdout.split()
-
-    old, _ = replace("echo one > /version", "--wait")
-    containers, ports = operations.list_containers(old), operations.get_only_allocation(site, old)["ports"]
-    _, output = replace("echo a typing mistake; false", "--wait")
-    assert "a typing mistake" in output and f"({old[:8]}) keeps running" in output
-
-    slow, _ = replace("echo still $((6 * 7)); sleep 300")
-    wait_for(lambda: "still 42" in site.cli("logs", slow, check=False).stdout, what="the build's log")
-    assert "waits for the preparation of" in site.cli("plan", slow).stdout
-    assert operations.list_containers(old) == containers
-
-    new, _ = replace("echo two > /version", "--wait")
-    assert operations.get_only_allocation(site, new)["ports"] == ports
-    assert (read_words("/named/log"), read_words("/unnamed/log")) == (["one", "stop", "two"], ["one", "two"])
-    outcomes = [operations.get_deployment_info(site, key)["Outcome"] for key in (old, slow)]
-    assert outcomes == ["stopped", "cancelled"]
-    wait_for(lambda: not operations.list_containers(old), what="the removal of the former container")

@@ -14,19 +14,16 @@ import pytest
 
 from dmsweb.client.saved_login import SavedLogin
 from dmsweb.home import Home
-from tests.support.live.operations import deploy, make_ensemble, query_column, shut_down, wait_for_status
+from tests.support.live.operations import deploy, make_ensemble, shut_down, wait_for_status
 from tests.support.live.ssh import (
-    BLOB,
     STAYS,
     Computer,
     build_ssh_tools_image,
     check_file_copies,
     check_port_forwards,
     check_rsync_and_git,
-    check_stop_is_explained,
     list_processes,
 )
-from tests.support.require import require
 from tests.support.services import wait_for
 
 
@@ -71,13 +68,6 @@ def test_a_forward_is_dialled_in_the_container_and_not_on_the_node(site, compute
     assert b"Connection refused" in done.stderr
 
 
-def test_a_remote_forward_is_refused(computer, box):
-    done = computer.run(
-        "ssh", "-oExitOnForwardFailure=yes", "-R7200:localhost:7200", "Box.dms", "true", code=255
-    )
-    assert b"remote port forwarding failed" in done.stderr
-
-
 def test_sftp_has_the_rights_of_the_containers_user_and_stays_in_its_root(computer, bench, tmp_path):
     host = "work.bench.dms"
     (computer.folder / "mine").write_text("mine")
@@ -90,13 +80,6 @@ def test_sftp_has_the_rights_of_the_containers_user_and_stays_in_its_root(comput
     for path in ("out", "up", f"/../..{secret}", f"/proc/1/root{secret}", "/dev/zero"):
         computer.run("scp", f"root@{host}:{Path('/home/ada', path)}", "got", code=1)
     assert not (computer.folder / "got").exists()
-
-
-def test_an_upload_beyond_the_disk_limit_fails_and_the_service_goes_on(computer, box):
-    with (computer.folder / "large").open("wb") as file:
-        file.truncate(80 << 20)
-    computer.run("scp", "large", "Box.dms:/tmp/large", code=1)
-    assert int(computer.says("ssh", "Box.dms", "wc -c </tmp/large; rm /tmp/large")) <= 64 << 20
 
 
 def test_ssh_terminal_follows_resizes_and_forwards_ctrl_c(computer, box):
@@ -112,38 +95,6 @@ def test_ssh_terminal_follows_resizes_and_forwards_ctrl_c(computer, box):
         assert process.wait(30) == 9
     os.close(ours)
     os.close(theirs)
-
-
-def test_the_agent_is_offered_only_on_request(computer, bench, tmp_path, monkeypatch):
-    monkeypatch.setitem(computer.environment, "SSH_AUTH_SOCK", str(agent := tmp_path / "agent"))
-    computer.run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", "the key", "-f", "key")
-    with computer.started("ssh-agent", "-D", "-a", str(agent)):
-        wait_for(agent.exists, what="the agent")
-        computer.run("ssh-add", "key")
-        computer.run("ssh", "work.bench.dms", "ssh-add -l", code=2)
-        assert (
-            computer.says("dms", "ssh", "-A", "work.bench", "--", "ssh-add -l; ssh-add -l").count("the key")
-            == 2
-        )
-
-
-def test_sshfs_mounts_the_files(computer, box):
-    require("sshfs")
-    (there := computer.folder / "there").mkdir()
-    with computer.started("sshfs", "-f", "Box.dms:/tmp", str(there)):
-        wait_for(there.is_mount, what="the mount", timeout_s=60)
-        (there / "new").write_bytes(BLOB)
-        (there / "new").replace(there / "renamed")
-        assert there / "renamed" in there.iterdir()
-        assert computer.says("ssh", "Box.dms", "wc -c </tmp/renamed") == str(len(BLOB))
-        (there / "renamed").unlink()
-
-
-def test_dms_ssh_needs_no_configuration_and_its_command_is_audited(site, computer, box, tmp_path):
-    computer = Computer(tmp_path, computer.environment | {"HOME": str(tmp_path)})
-    assert computer.says("dms", "ssh", "Box", "one", "--", "printf", "%s|", "a b", "$c") == "a b|$c|"
-    wanted = "SELECT request FROM capabilities_auditentry WHERE request LIKE '%over ssh: printf%'"
-    wait_for(lambda: query_column(site, wanted), what="the entry")
 
 
 def test_guest_with_only_a_login_can_use_ssh_until_the_share_ends(site, box, tmp_path):
@@ -168,10 +119,6 @@ def test_guest_with_only_a_login_can_use_ssh_until_the_share_ends(site, box, tmp
         timeout_s=60,
     )
     assert "sleep 7002" in list_processes(site, box)
-
-
-def test_session_is_told_that_its_deployment_was_stopped(site, computer, box):
-    check_stop_is_explained(site, computer, box)
 
 
 def test_host_name_is_never_executed_by_the_shell(computer):

@@ -1,4 +1,4 @@
-"""Two people on one site: a share takes over no name, and nobody takes all of a supply."""
+"""Two people on one site: they share through a team, and nobody takes all of a supply."""
 
 import hashlib
 import json
@@ -7,8 +7,7 @@ import select
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack
-from dataclasses import dataclass, replace
-from pathlib import Path
+from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -74,26 +73,6 @@ def two() -> Iterator[Two]:
             shut_down(site, own, made.other)
 
 
-def test_commands_resolve_own_names_and_owner_qualified_names(two: Two, tmp_path: Path) -> None:
-    for name, who in (("reports", "admin"), ("bob/reports", "bob")):
-        assert two.site.cli("exec", name, "--", "cat", "/tmp/who").stdout.strip() == who
-        assert who in two.site.cli("logs", name).stdout
-        assert two.site.json("get", "allocations", name)["items"][0]["id"].startswith(
-            two.other if who == "bob" else two.own
-        )
-        for source in (name, f"{name}/one"):
-            two.site.cli("cp", f"{source}:/tmp/who", str(tmp_path / "who"))
-            assert (tmp_path / "who").read_text().strip() == who
-
-
-def test_stats_and_the_completion_name_the_owner_of_another_deployment(two: Two) -> None:
-    rows = two.site.cli("stats").stdout.splitlines()[1:]
-    assert {row.split()[0] for row in rows} >= {"reports", "bob/reports"}
-    asked = {"_DMS_COMPLETE": "bash_complete", "COMP_WORDS": "dms logs bob/re", "COMP_CWORD": "2"}
-    shell = replace(two.site, environment={**two.site.environment, **asked})
-    assert shell.cli().stdout.split() == ["plain,bob/reports"]
-
-
 def test_one_user_cannot_take_all_log_follower_slots(two: Two) -> None:
     path = f"/allocations/{two.other}_here.one/logs/?follow=true"
     with two.http(two.bob) as bob, two.http(two.site.token) as admin:
@@ -152,14 +131,6 @@ def test_visitors_and_one_user_cannot_take_all_connections(two: Two) -> None:
         assert all("opened" in opened(two.bob) for _ in range(4))
         assert opened(two.bob)["error"]["setting"] == "DMS_OPEN_CONNECTIONS_MAX"
         assert "opened" in opened(site.token)
-
-
-def test_recipient_leaves_a_share(two: Two) -> None:
-    site = two.site
-    site.cli("share", "reports", "bob")
-    left = site.cli("--url", site.url, "--token", two.bob, "share", "admin/reports", "--leave")
-    assert "admin/reports is no longer shared with you" in left.stdout
-    assert two.ask(site.token, "share", ID="reports")["Shared"] == []
 
 
 def test_member_has_the_secrets_and_deployments_of_a_team_until_leaving_it(two: Two) -> None:

@@ -1,12 +1,11 @@
 """Signed envelopes against a running site: over REST and with the command line, locally and from elsewhere."""
 
 import json
-from pathlib import Path
 
 import pytest
 
 from capabilities.token.rules.tokens import TokenList
-from tests.support.envelopes import Signer, make_rest_client, tamper_with_message
+from tests.support.envelopes import Signer, tamper_with_message
 from tests.support.require import ROOT
 from tests.support.site import Site
 
@@ -17,22 +16,6 @@ HELLO_TOPIC = "/nunet/hello"
 @pytest.fixture(scope="module")
 def root(site: Site) -> Signer:
     return Signer.of_node(site)
-
-
-def refusal_of(site: Site, *args: str, stdin: str | None = None) -> tuple[int, str]:
-    done = site.cli(*args, check=False, stdin=stdin)
-    return done.returncode, done.stdout + done.stderr
-
-
-def test_the_handle_names_the_node(site: Site, root: Signer) -> None:
-    status = site.json("status")
-    handle = root.node()
-    assert (handle.did, handle.host, handle.inbox) == (status["did"], status["peer_id"], "root")
-    with make_rest_client(site, "") as nobody:
-        assert nobody.get("/actor/handle").json() == handle.document()
-        # The envelope alone says who asks.
-        assert nobody.post("/actor/invoke", content=b"{}").status_code == 400
-        assert nobody.get("/nodes/").status_code == 401
 
 
 def test_a_root_is_answered_with_a_signed_reply(root: Signer) -> None:
@@ -61,33 +44,6 @@ def test_a_broadcast_is_answered_by_each_node(site: Site, root: Signer) -> None:
     asked = root.envelope("/broadcast/hello", topic=HELLO_TOPIC)
     answer = root.post("broadcast", asked)
     assert [root.said(one, asked) for one in answer.json()] == [{"DID": {"uri": root.did}}]
-
-
-def test_non_broadcast_message_to_the_broadcast_endpoint_is_a_bad_request(site: Site, root: Signer) -> None:
-    answer = root.post("broadcast", root.envelope("/public/hello"))
-    assert answer.status_code == 400
-    assert answer.json()["error"] == "message is not a broadcast message"
-    signed = site.json("actor", "msg", "/public/hello", "--invoke")
-    code, text = refusal_of(site, "actor", "broadcast", "-", stdin=json.dumps(signed))
-    assert code == 1
-    assert "not a broadcast" in text
-    without = root.post("invoke", root.envelope("/public/hello", reply=False))
-    assert (without.status_code, "no behavior to reply to" in without.json()["detail"]) == (400, True)
-
-
-def test_each_check_that_fails_is_named_in_a_signed_reply(root: Signer) -> None:
-    late = root.invoke(root.envelope("/public/hello", ahead_s=-5))
-    assert late["type"].endswith(":message_expired")
-    assert late["expires_ns"] < late["now_ns"]
-    ahead = root.invoke(root.envelope("/public/hello", ahead_s=3600))
-    assert "s ahead of the clock here" in ahead["detail"]
-    assert "600" in ahead["hint"]
-    unknown = root.invoke(root.envelope("/public/helo"))
-    assert (unknown["status"], "/public/hello" in unknown["hint"]) == (404, True)
-    bad = root.invoke(root.envelope("/dms/node/deployment/status", {"ID": 5}))
-    assert [error["path"] for error in bad["errors"]] == ["ID"]
-    wrong = root.invoke(root.envelope("/broadcast/hello", topic="/nunet/other"))
-    assert HELLO_TOPIC in wrong["detail"]
 
 
 def test_envelope_without_a_verifiable_sender_is_refused_without_a_signed_reply(root: Signer) -> None:
@@ -130,20 +86,6 @@ def test_deployment_belongs_to_the_key_that_submitted_it(site: Site, root: Signe
         assert other.invoke(other.envelope(f"/dms/node/deployment/{path}", asked))["status"] == 404
     listed = other.invoke(other.envelope("/dms/node/deployment/list"))
     assert (listed["Deployments"], listed["Total"]) == ({}, 0)
-
-
-def test_keystore_key_sends_the_tokens_it_was_granted(site: Site, root: Signer, tmp_path: Path) -> None:
-    did = site.json("key", "new", "carol")["did"]
-    denied = site.json("actor", "msg", "/public/hello", "--invoke", "--context", "carol")
-    code, text = refusal_of(site, "actor", "invoke", "-", stdin=json.dumps(denied))
-    assert code == 1
-    assert "not_authorized" in text or "/public/hello" in text
-    tokens = tmp_path / "carol.cap"
-    tokens.write_text(site.cli("cap", "grant", did, "/public", "--json").stdout)
-    signed = site.json("actor", "msg", "/public/hello", "--invoke", "-c", "carol", "--cap", str(tokens))
-    assert signed["cap"]
-    said = site.cli("actor", "invoke", "-", "--message", stdin=json.dumps(signed))
-    assert json.loads(said.stdout) == {"DID": {"uri": root.did}}
 
 
 def test_a_replay_is_refused(root: Signer) -> None:

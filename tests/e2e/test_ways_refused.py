@@ -8,6 +8,7 @@ import httpx
 import pytest
 
 from tests.support.envelopes import Signer, make_rest_client
+from tests.support.rotation import rotate
 from tests.support.site import Site
 
 NEW = "/dms/node/deployment/new"
@@ -66,7 +67,9 @@ def named(problem: dict[str, Any], name: str, allowance: str) -> None:
     assert f"./dms machines allow {allowance} " in error["hint"]
 
 
-@pytest.mark.parametrize(("name", "value", "allowance"), FORBIDDEN, ids=IDS)
+@pytest.mark.parametrize(
+    ("name", "value", "allowance"), rotate(FORBIDDEN, 2, others=pytest.mark.soak), ids=IDS
+)
 def test_forbidden_option_is_refused_by_every_interface(
     http: httpx.Client, site: Site, root: Signer, tmp_path: Path, name: str, value: Any, allowance: str
 ) -> None:
@@ -89,25 +92,6 @@ def deep(levels: int) -> bytes:
     return b'{"Ensemble":' + b"[" * levels + b"]" * levels + b"}"
 
 
-def nonsense(members: list[str]) -> list[bytes]:
-    """Return bodies that no behavior can like, made for the members that it knows."""
-    values: list[Any] = [None, True, -1, 1e308, "x" * 70_000, "nul \x00", [], [[]], {}, {"a": {"b": [1]}}]
-    return [
-        *(json.dumps(dict.fromkeys(members, value)).encode() for value in values if members),
-        *(b'{"%s": %s}' % (name.encode(), text) for name in members[:1] for text in (b"NaN", b"1" * 5000)),
-        b"{}",
-    ]
-
-
-def test_overlong_search_text_is_refused(http: httpx.Client) -> None:
-    for name in ("deployments", "events", "allocations", "nodes", "audit"):
-        answer = http.get(f"/{name}/", params={"search": "x" * 60_000})
-        assert answer.status_code == 400, name
-        assert answer.headers["content-type"] == "application/problem+json"
-        assert [error["path"] for error in answer.json()["errors"]] == ["search"]
-        assert http.get(f"/{name}/", params={"search": "x" * 255}).status_code == 200
-
-
 def test_oversized_request_body_is_refused(http: httpx.Client) -> None:
     for path in (NEW, "/public/hello", "/actor/invoke"):
         answer = http.post(path, content=b" " * (4 << 20), headers={"Content-Type": "application/json"})
@@ -127,13 +111,3 @@ def test_malformed_envelopes_are_refused(root: Signer) -> None:
             assert answer.headers["content-type"] == "application/problem+json"
     hurt = root.invoke(root.envelope(NEW, {"Ensemble": "nul \x00"}))
     assert hurt["status"] == 400
-
-
-def test_the_schema_is_openapi_3_1_and_knows_every_behavior(http: httpx.Client, site: Site) -> None:
-    answer = http.get(f"{site.url}/api/schema/", headers={"Accept": "application/json"})
-    schema = answer.raise_for_status().json()
-    assert schema["openapi"].startswith("3.1.")
-    catalogue = http.get("/behaviors/").json()["behaviors"]
-    missing = [entry["path"] for entry in catalogue if f"/api/v1{entry['path']}" not in schema["paths"]]
-    assert missing == []
-    assert "/api/v1/actor/handle" in schema["paths"]

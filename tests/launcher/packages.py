@@ -70,8 +70,6 @@ GROUPS = {
         {
             "dropbear": "dropbear-bin",
             "/usr/lib/openssh/sftp-server": "openssh-sftp-server",
-            "sshd": "openssh-server",
-            "sshfs": "sshfs",
         }
     ),
     "vm": PackageGroup(

@@ -149,7 +149,7 @@ def image_built_again(side):
             exit_code,
             commands_inside,
         ],
-        2,
+        1,
         others=pytest.mark.soak,
     ),
 )

@@ -42,7 +42,7 @@ OWN_SITE_SEEDS = choose_seeds(1, usual_count=2, full_count=600)
 OTHER_SITE_SEEDS = choose_seeds(1001, usual_count=1, full_count=100)
 pytestmark = [
     pytest.mark.timeout(600 + SHRINKING_S + 30 * len(OWN_SITE_SEEDS)),
-    pytest.mark.xdist_group("site"),  # in one process, because both tests tag the same image
+    pytest.mark.xdist_group("site"),  # in one process, because both cases tag the same image
 ]
 
 
@@ -80,12 +80,17 @@ def check_sequences(site: Site, seeds: range, *, is_lent: bool) -> None:
         pytest.fail(f"the seeds {list(failures)} differ; the first one, shrunk:\n{shrunk}", pytrace=False)
 
 
-@pytest.mark.ci
-def test_run_on_the_own_site_matches_a_local_run(site: Site) -> None:
-    check_sequences(site, OWN_SITE_SEEDS, is_lent=False)
-
-
-def test_run_on_another_site_matches_a_local_run(sites: tuple[Site, Site]) -> None:
-    borrower, lender = sites
-    lender.cli("machines", "allow", "images", f"python:{PYTHON_VERSION}")
-    check_sequences(borrower, OTHER_SITE_SEEDS, is_lent=True)
+@pytest.mark.parametrize(
+    "is_lent",
+    [
+        pytest.param(False, id="own_site", marks=pytest.mark.ci),
+        pytest.param(True, id="another_site", marks=pytest.mark.soak),
+    ],
+)
+def test_run_matches_a_local_run(request: pytest.FixtureRequest, *, is_lent: bool) -> None:
+    if is_lent:
+        site, lender = request.getfixturevalue("sites")
+        lender.cli("machines", "allow", "images", f"python:{PYTHON_VERSION}")
+    else:
+        site = request.getfixturevalue("site")
+    check_sequences(site, OTHER_SITE_SEEDS if is_lent else OWN_SITE_SEEDS, is_lent=is_lent)

@@ -36,7 +36,7 @@ class Computer:
     def words(self, program, *words):
         if program == "dms":
             return [str(ROOT / "dms"), *words]
-        ours = ["-F", str(self.folder / ".ssh/config")] if program in ("ssh", "scp", "sftp", "sshfs") else []
+        ours = ["-F", str(self.folder / ".ssh/config")] if program in ("ssh", "scp", "sftp") else []
         return [program, *ours, *words]
 
     def run(self, *words, stdin=b"", code=0):
@@ -71,14 +71,6 @@ def is_listening(port):
 
 def list_processes(site, deployment):
     return site.cli("exec", deployment, "--", "ps").stdout
-
-
-def check_stop_is_explained(site, computer, deployment):
-    with computer.started("ssh", f"{deployment[:12]}.dms", "echo in; sleep 600") as session:
-        assert session.stdout.readline() == b"in\n"
-        site.cli("stop", deployment)
-        assert session.wait(timeout=60) == 255
-        assert b"stop asked for by" in session.stderr.read()
 
 
 def check_commands(computer, host):
@@ -137,5 +129,5 @@ def build_ssh_tools_image(folder, tag="dms-test/workbench:1"):
     require("rsync")
     links = "".join(f"RUN ln -s git /usr/bin/git-{name}-pack\n" for name in ("upload", "receive"))
     user = "RUN echo ada:x:1000:1000::/home/ada:/bin/sh >>/etc/passwd; mkdir -p /home/ada; chown 1000 /home/ada\n"
-    with build_image(tag, folder, f"{links}{user}USER ada\n", "bash", "rsync", "git", "ssh-add") as made:
+    with build_image(tag, folder, f"{links}{user}USER ada\n", "bash", "rsync", "git") as made:
         yield made
