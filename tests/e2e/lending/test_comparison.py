@@ -19,7 +19,8 @@ def test_best_model_of_a_sweep_is_found_and_downloaded(browser, sites, tmp_path)
     site, _ = sites
     project = tmp_path / "project"
     project.mkdir()
-    (project / "train.sh").write_text(f"touch /tmp/finish{TRAINING}")
+    # The time on a lender counts in whole seconds.
+    (project / "train.sh").write_text(f"sleep 2; touch /tmp/finish{TRAINING}")
     with Client(home=site.home) as client, open_window(browser, site) as window:
         options = {"name": "rates", "upload": project, "results": "out", "on": "lender", "cpu": 0.2}
         sweep = client.run(IMAGE, ["sh", "train.sh"], grid={"LR": RATES[:2]}, **options)
