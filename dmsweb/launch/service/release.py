@@ -18,6 +18,7 @@ import tomllib
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from importlib import metadata
+from importlib.util import cache_from_source
 from pathlib import Path, PurePath
 
 from capabilities.rules.product import INSTALLED, ROOT
@@ -62,11 +63,18 @@ def copy_running_release(report: Callable[[str], object]) -> Path:
     report(f"copying release {folder.name} to {folder}")
     with _build_environment(folder) as packages:
         for target, source in (*_iter_package_files(), *own.items()):
-            place = packages / target
-            place.parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy2(source, place)
+            copy_with_bytecode(source, packages / target)
         (packages / BUILD).write_text(build)
     return folder
+
+
+def copy_with_bytecode(source: Path, target: Path) -> None:
+    """Copy a file, and its bytecode if it has any. Compiling all packages again would take most of an installation."""
+    target.parent.mkdir(parents=True, exist_ok=True)
+    # The copy keeps its time of change, by which Python sees whether the bytecode is current.
+    shutil.copy2(source, target)
+    if source.suffix == ".py" and (bytecode := Path(cache_from_source(source))).is_file():
+        copy_with_bytecode(bytecode, Path(cache_from_source(target)))
 
 
 def unpack(name: str, fill: Callable[[Path], object]) -> Path:

@@ -1,10 +1,13 @@
 """What an installation decides before it changes the machine."""
 
+import compileall
 import json
 import re
 import shlex
 import subprocess
 from contextlib import suppress
+from importlib.util import cache_from_source
+from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
@@ -140,3 +143,15 @@ def test_the_first_host_must_leave_before_its_removal_unless_it_is_the_last(home
     with suppress(Refusal):
         installation.uninstall(print, purge=False)
     assert places.UNIT.exists() is stays
+
+
+def test_copied_module_is_not_compiled_again(tmp_path):
+    source, target = tmp_path / "module.py", tmp_path / "release" / "module.py"
+    source.write_text("")
+    compileall.compile_file(source, quiet=1)
+    bytecode = Path(cache_from_source(source)).read_bytes()
+
+    release.copy_with_bytecode(source, target)
+    compileall.compile_file(target, quiet=1)
+
+    assert Path(cache_from_source(target)).read_bytes() == bytecode
