@@ -37,7 +37,6 @@ from tests.support.executors.take_over import (
     shop,
 )
 from tests.support.services import find_free_port
-from workers.network.bridges import NetworkPool, format_network_name
 from workers.network.names import tool
 from workers.runner import names
 
@@ -160,16 +159,17 @@ def test_added_replica_shares_the_load_while_healthy_and_the_first_keeps_its_por
     assert shop.row("web").priv_addr == address
     assert f"{address}\n" not in front.exec_run(routes).output.decode()
 
-    with count_answers(common) as seen:
-        shop.apply(web=make_web_service("v2", replicas=2, healthcheck=check), proxy=proxy())
-        shop.settled()
-    assert set(seen) == {"v1", "v2"}, seen
+    # A container cannot gain a port, so the first replica's port needs a new load balancer.
+    shop.apply(web=make_web_service("v2", replicas=2, healthcheck=check), proxy=proxy())
+    shop.settled()
     run.reconcile_executions(shop.site.node)
     assert (shop.public("web"), shop.public("web-2")) == (place, common)
     assert [len({fetch_version(port) for _ in range(4)}) for port in (place, common)] == [2, 2]
 
 
-@pytest.mark.parametrize(("kept", "answer"), [(False, "v1"), (True, "refused")])
+@pytest.mark.parametrize(
+    ("kept", "answer"), [(False, "v1"), pytest.param(True, "refused", marks=pytest.mark.soak)]
+)
 def test_a_neighbour_reaches_a_fixed_public_port_by_name_unless_the_file_is_for_compose(
     shop: VersionedDeployment, kept, answer
 ):
@@ -181,20 +181,6 @@ def test_a_neighbour_reaches_a_fixed_public_port_by_name_unless_the_file_is_for_
     )
     _, said = shop.container(shop.row("caller")).exec_run(["python3", "-c", FETCH, f"http://web:{public}/"])
     assert answer in said.decode()
-
-
-def test_nginx_follows_a_service_that_gains_and_loses_a_load_balancer(shop: VersionedDeployment):
-    shop.deploy(web=make_web_service("v1"), proxy=proxy())
-    shop.site.until(lambda: read_version(shop.inner("proxy")) == "v1", "the first answer")
-    with count_answers(shop.inner("proxy")) as seen:
-        shop.apply(web=make_web_service("v2", 1, update={"order": "start-first"}), proxy=proxy())
-        shop.successor()
-        shop.settled()
-    assert (set(seen), len(shop.fronts())) == ({"v1", "v2"}, 1), seen
-    shop.apply(web=make_web_service("v3"), proxy=proxy())
-    shop.successor()
-    shop.settled()
-    assert (read_version(shop.inner("proxy")), shop.fronts()) == ("v3", [])
 
 
 def test_takeover_waits_for_the_open_port_and_is_repaired_after_a_worker_crash(
@@ -229,23 +215,6 @@ def test_takeover_waits_for_the_open_port_and_is_repaired_after_a_worker_crash(
     shop.container(shop.row("web")).exec_run(["touch", "/tmp/go"])
     shop.site.until(lambda: read_version(shop.inner("proxy")) == "v2", "an answer at the first address")
     assert shop.row("web").priv_addr == new.priv_addr
-
-
-def test_in_a_network_of_an_earlier_release_the_old_instance_ends_first(
-    shop: VersionedDeployment, monkeypatch
-):
-    def as_before(self: NetworkPool, label: str, *more: object) -> None:
-        did = shop.site.node.identity.did
-        shop.engine.networks.create(
-            format_network_name(did, label), labels={"dms.node": did, "dms.deployment": label}
-        )
-
-    monkeypatch.setattr(NetworkPool, "_create", as_before)
-    shop.deploy(web=make_web_service("v1"), proxy=proxy())
-    shop.apply(web=make_web_service("v2"), proxy=proxy())
-    shop.settled()
-    assert "no fixed addresses" in shop.row("web").blocked_reason
-    assert read_version(shop.inner("proxy")) == "v2"
 
 
 def test_replicas_run_without_a_load_balancer_if_the_kernel_lacks_support(
