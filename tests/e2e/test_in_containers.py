@@ -118,7 +118,7 @@ def stack(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stack]:
     (folder / "media").mkdir()
     # The worker drives the machine's own engine, into whose namespace a test loads no rules.
     worker = {"volumes": [f"{folder}/media:{folder}/media"], "environment": {"DMS_FIREWALL": "off"}}
-    override = {"services": {name: {"healthcheck": {"interval": "3s"}} for name in SERVICES}}
+    override = {"services": {name: {"healthcheck": {"interval": "10s"}} for name in SERVICES}}
     override["services"]["worker"] |= worker
     (folder / "override.yaml").write_text(json.dumps(override))
     with closing(docker.from_env(timeout=60)) as engine:

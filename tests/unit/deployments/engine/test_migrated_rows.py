@@ -26,8 +26,10 @@ from tests.support.deployments.factories import (
     parse_or_refuse,
     report_ended,
 )
+from tests.support.home import on_postgresql
 
-pytestmark = [pytest.mark.release, pytest.mark.postgresql]
+# On SQLite, the home of release 0.2 in `test_released` goes through the same migrations.
+pytestmark = [pytest.mark.release, pytest.mark.postgresql, *([] if on_postgresql() else [pytest.mark.soak])]
 
 BEFORE = ("deployments", "0046_weight")
 CONVERSION = ("deployments", "0048_wishes_from_flags")
