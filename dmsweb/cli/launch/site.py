@@ -348,7 +348,7 @@ def test(session: Session, arguments: tuple[str, ...]) -> None:
     "bench", help="Run all benchmarks, or those named, and compare the results with reference figures."
 )
 @click.argument("names", nargs=-1)
-@click.option("--seed", type=int, help="Seed of benchmarks with random events, such as chaos.")
+@click.option("--seed", type=int, help="Seed of benchmarks with random events.")
 @click.option("--release", help="Commit, tag or .tar.gz file with which the benchmark `release` compares.")
 def bench(session: Session, names: tuple[str, ...], seed: int | None, release: str | None) -> None:
     """Run the package `bench` in a separate process and show its results."""
