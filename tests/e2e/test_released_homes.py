@@ -1,7 +1,7 @@
 """The jobs in the homes of earlier releases continue, by the program `check` of each release's kit.
 
-The kits give these jobs a twentieth of a core, and wait for one after the other. So the module needs the machine for
-itself. `test_released.py` compares the data of every kit without running a job.
+The kits give these jobs a twentieth of a core, and wait for one after the other. So only a soak runs those of all
+releases. `test_released.py` compares the data of every kit without running a job.
 """
 
 import pytest
@@ -9,7 +9,7 @@ import pytest
 from tests.support.live.release_checks import CHECK_S, run_release_check
 from tests.support.releases import V0_1, V0_2, V0_3, V0_4, V0_5, V0_6, V0_7
 
-pytestmark = [pytest.mark.alone, pytest.mark.timeout(CHECK_S + 60)]
+pytestmark = pytest.mark.timeout(CHECK_S + 60)
 EARLIER = [pytest.param(release, marks=pytest.mark.soak) for release in (V0_6, V0_5, V0_4, V0_3, V0_2, V0_1)]
 
 

@@ -139,7 +139,7 @@ def test_no_request_fails_and_no_order_is_lost(site: Site, tmp_path: Path) -> No
     with ordering(address) as orders:
         for version in range(2, last + 1):
             done = project.apply(version)
-            assert (done["code"], done["id"]) == (0, key), done
+            assert (done["code"], done.get("id")) == (0, key), done
             wait_for(lambda version=version: serves(version), what=f"an answer of version {version}")
         wait_for(lambda: len(running(key)["web"]) == 1, what="the end of the former version")
         good = running(key)

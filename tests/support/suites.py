@@ -16,7 +16,7 @@ from tests.support.examples import is_soak
 from tests.support.home import on_postgresql
 from tests.support.times import TESTS, TimeRecorder
 
-SUITES = QUICK, CI, RELEASE, ALONE = "quick", "ci", "release", "alone"
+SUITES = QUICK, CI, RELEASE = "quick", "ci", "release"
 REPEATS = POSTGRESQL, ENGINES = "postgresql", "engines"
 SUITES_BY_FOLDER = {"unit": QUICK, "simulation": CI}
 MODULE_MARKERS = re.compile(r"^pytestmark = (\[\n.*?^\]|[^\n]*)", re.MULTILINE | re.DOTALL)

@@ -8,7 +8,6 @@ from dmsweb.launch.bytecode import PACKAGES
 from tests.support import suites
 from tests.support.scheduling import USES_TESTBED
 from tests.support.suites import (
-    ALONE,
     CI,
     ENGINES,
     POSTGRESQL,
@@ -43,7 +42,7 @@ def estimate_release_seconds():
     testbed_modules = [module for module in MODULES if USES_TESTBED.search(read_source(module))]
     main_run = max(sum_seconds(RELEASE) / 3, sum_seconds(RELEASE, testbed_modules))
     repeats = (sum_seconds(POSTGRESQL) + 2 * sum_seconds(ENGINES)) / 3
-    return RELEASE_SETUP_S + main_run + sum_seconds(ALONE) + repeats
+    return RELEASE_SETUP_S + main_run + repeats
 
 
 @pytest.mark.parametrize(
