@@ -134,6 +134,11 @@ def list_workloads(site: BedSite) -> list[str]:
         ]
 
 
+def has_taken_network(site: BedSite) -> bool:
+    """Say whether a deployment still has a network. A site releases it only after the last container."""
+    return bool(json.loads((site.home / "work" / "networks.json").read_text())["taken"])
+
+
 @pytest.fixture(scope="module")
 def bed() -> Iterator[Bed]:
     for program in ("wg", "wireguard_go", "nft", "dnsmasq"):
@@ -265,7 +270,11 @@ def test_no_container_network_rule_or_key_remains_after_the_end(shop: Shop, bed:
 
     shop.home.cli("rm", "shop", "--force", timeout_s=WAIT_S)
     wait_for(
-        lambda: not any(list_routers(site) or list_workloads(site) for site in bed.sites),
+        lambda: (
+            not any(
+                list_routers(site) or list_workloads(site) or has_taken_network(site) for site in bed.sites
+            )
+        ),
         what="the end on both sites",
         timeout_s=WAIT_S,
     )
