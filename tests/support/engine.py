@@ -90,18 +90,6 @@ def connect_to_engine() -> DockerClient:
     return docker.from_env(timeout=60)
 
 
-def ensure_busybox_image(docker_client: DockerClient, tag: str = "dms-test/busybox:latest") -> str:
-    """Make sure that a small image with a shell exists under `tag`; return the tag."""
-    from docker.errors import ImageNotFound
-
-    try:
-        docker_client.images.get(tag)
-    except ImageNotFound:
-        repository, _, version = tag.rpartition(":")
-        docker_client.api.import_image_from_data(make_busybox_tar(), repository=repository, tag=version)
-    return tag
-
-
 def make_busybox_tar() -> bytes:
     """Return a root file system: one static busybox and links to it."""
     program = Path(require("busybox")).resolve()

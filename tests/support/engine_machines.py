@@ -87,11 +87,6 @@ class Machine:
         """The router's IPv6 address."""
         return self.plan.get_lan_ipv6_address(LAN_ROUTER)
 
-    def engine_restart(self) -> None:
-        """Kill the engine and start it again."""
-        engine.kill(self.plan)
-        engine.start(self.plan)
-
     def reboot(self) -> None:
         """Lose all that a power failure takes (processes, rules, bridges), and start the engine again."""
         kill_machine(self.plan)

@@ -165,9 +165,6 @@ class Homes:
     laptop: Computer
     lenders: tuple[Computer, ...]
 
-    def get_other_lender(self, lender: Computer) -> Computer:
-        return next(other for other in self.lenders if other is not lender)
-
     def list_attempts(self, job_id: str) -> list[Attempt]:
         """Return the attempts that run now."""
         return [

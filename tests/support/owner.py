@@ -1,26 +1,14 @@
-"""What the owner of a node sets in the Django admin, done as a browser does it: login link, form, save."""
+"""Log in and submit forms as a browser does."""
 
-import json
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
 
 import httpx
 
-from tests.support.envelopes import make_rest_client
 from tests.support.site import Site
 
 HIDDEN = re.compile(r'name="csrfmiddlewaretoken" value="([^"]+)"')
-
-
-def save_node_settings(site: Site, *, location: dict[str, str], allowances: Sequence[str] = ()) -> None:
-    """Set the node's location and allowances; AssertionError when the admin does not take them."""
-    with make_rest_client(site, site.token) as api:
-        node = api.get("/nodes/").json()["items"][0]["id"]
-    with log_in_as_admin(site) as browser:
-        form = {"location": json.dumps(location), "allowances": json.dumps(list(allowances))}
-        answer = submit_form(browser, f"/admin/node/node/{node}/change/", form)
-        assert answer.url.path == "/admin/node/node/", answer.text[-2000:]
 
 
 @contextmanager

@@ -32,33 +32,21 @@ class Engine:
         # Called after each call of the executor that the engine has answered.
         self.on_call: Callable[[], object] = lambda: None
         self._scheduler, self._folder, self._programs = scheduler, folder, programs
-        self._before: defaultdict[str, list[Callable[[], object]]] = defaultdict(list)
         self._after: defaultdict[str, list[Callable[[], object]]] = defaultdict(list)
 
     @property
     def running(self) -> list[Container]:
         return [container for container in self.containers.values() if container.is_running]
 
-    def before_next(self, call: str, action: Callable[[], object]) -> None:
-        """Run `action` in the caller's thread before the next call of this method of the executor."""
-        self._before[call].append(action)
-
     def after_next(self, call: str, action: Callable[[], object]) -> None:
         """Run `action` once the next such call has had its effect, and before its caller knows."""
         self._after[call].append(action)
-
-    def fail_next(self, call: str, cause: Cause = Cause.START_FAILED, *, transient: bool = False) -> None:
-        def fail() -> None:
-            raise ExecutorError(cause, f"the engine has failed to {call}", transient=transient)
-
-        self.before_next(call, fail)
 
     def lose_next_answer(self, call: str) -> None:
         self.after_next(call, _raise_unreachable)
 
     def clear_faults(self) -> None:
         self.is_away = False
-        self._before.clear()
         self._after.clear()
 
     def restart(self) -> None:
@@ -74,8 +62,6 @@ class Engine:
     @contextmanager
     def answer(self, call: str) -> Iterator[None]:
         """Surround a call of the executor with the faults that are due."""
-        if self._before[call]:
-            self._before[call].pop(0)()
         self._scheduler.process.raise_if_dead()
         if self.is_away:
             _raise_unreachable()

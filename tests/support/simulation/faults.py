@@ -76,9 +76,6 @@ class Faults:
         self._interceptions.append(interception)
         return interception
 
-    def list_sent(self, pattern: str) -> list[Message]:
-        return [message for message in self.log if fnmatchcase(message.name, pattern)]
-
     def draw_latency_s(self) -> float:
         return self._random.uniform(*LATENCY_S)
 

@@ -38,10 +38,6 @@ class Network(Faults):
         for pair in product([machine], others or self.machines):
             self._cut_links |= {pair, pair[::-1]}
 
-    def block(self, sender: Machine, receiver: Machine) -> None:
-        """Keep one machine from opening connections to another, as a router with NAT does."""
-        self._cut_links.add((sender, receiver))
-
     def heal(self, machine: Machine | None = None) -> None:
         """Restore the links of a machine, by default of all."""
         self._cut_links = {link for link in self._cut_links if machine and machine not in link}

@@ -47,7 +47,6 @@ class World:
         self.network = Network(scheduler, self.create_random("network"))
         self.programs: dict[str, Program] = {}
         self.sweeps = set(USUAL_SWEEPS)
-        self._tolerated_errors = [UNREACHABLE_DATABASE]
 
     @property
     def now_s(self) -> float:
@@ -111,16 +110,12 @@ class World:
             self.run_for(min(left_s, max(0.0, quiet_s) + CHECK_S), step_s=step_s)
         return result
 
-    def tolerate_errors(self, text: str) -> None:
-        """Do not fail for the errors with this text that the product logs or a thread raises."""
-        self._tolerated_errors.append(text)
-
     def raise_errors(self) -> None:
         """Raise the first error that the product has logged, or that has ended one of its threads."""
         __tracebackhide__ = True
         errors, self.scheduler.errors = self.scheduler.errors, []
         for error in errors:
-            if not any(text in str(error) for text in self._tolerated_errors):
+            if UNREACHABLE_DATABASE not in str(error):
                 error.add_note(
                     f"in a thread of the simulation with the seed {self.seed}, by {self.now_s:.1f} s"
                 )
