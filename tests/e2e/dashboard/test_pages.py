@@ -9,7 +9,7 @@ from playwright.sync_api import Browser, expect
 
 from capabilities.rules.hosts import replace_dashboard_host
 from tests.e2e.browser import TIMEOUT_MS, Visitor, open_tab, wait_for_deployment_page
-from tests.support.examples import get_search_seed
+from tests.support.examples import get_search_seed, is_soak
 from tests.support.live.operations import deploy, make_ensemble, wait_for_status
 from tests.support.recorded_output import read_recorded_output
 from tests.support.require import ROOT, require
@@ -280,7 +280,7 @@ def test_recorded_nested_bars_leave_the_printed_lines_and_the_last_state(browser
 
 
 def test_pages_are_accessible_and_do_not_overflow(window: Visitor) -> None:
-    """Every page must fit all widths. A look of axe-core takes a second, so it sees every third page."""
+    """Every page must fit all widths. A look of axe-core takes a second, so only a soak gives it all pages."""
     site = window.site
     job = deploy(site, make_ensemble("echo done", kind="task", executor="process"))
     wait_for_status(site, job, "Completed")
@@ -296,7 +296,7 @@ def test_pages_are_accessible_and_do_not_overflow(window: Visitor) -> None:
         window.page.emulate_media(color_scheme=theme)
         window.page.set_viewport_size({"width": width, "height": 900})
         window.open(path)
-        if number % 3 == 0:
+        if is_soak() or number % 3 == 0:
             assert window.violations() == [], path
         # At 1000 pixels, the sidebar leaves the least room.
         for width in (390, 1000, 1440):

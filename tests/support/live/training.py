@@ -20,11 +20,11 @@ from tests.support.require import ROOT
 from tests.support.services import wait_for
 
 EXAMPLE = ROOT / "examples/training"
-PACKAGES = PyPI((TORCH, "numpy", "lightning==2.6.*"), UNUSED_OF_TORCH)
+PACKAGES = PyPI((TORCH, "numpy", "tqdm"), UNUSED_OF_TORCH)
 # Python's image, with a folder of wheels in the place of the index.
 PYTHON_WITH_WHEELS = replace(
     PYTHON_FOR_TORCH,
-    contents=(*PYTHON_FOR_TORCH.contents, Wheels((TORCH, "numpy", "lightning==2.6.*"))),
+    contents=(*PYTHON_FOR_TORCH.contents, Wheels((TORCH, "numpy", "tqdm"))),
     files={"/etc/uv/uv.toml": 'no-index = true\nfind-links = ["/opt/wheels"]\n'},
     layout=f"{PYTHON_FOR_TORCH.layout}ENV DMS_GPU_CHECK=off\n",  # a simulated card cannot compute
 )
