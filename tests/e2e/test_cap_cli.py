@@ -92,3 +92,9 @@ def test_check_answers_allowed_or_denied_with_the_command_to_grant(
     verdict = site.json("activity", "verify")
     assert verdict["verified"]
     assert verdict["entries"] >= len(written)
+
+
+def test_context_is_saved_and_loaded(site: Site, contexts: dict[str, str]) -> None:
+    saved = Path(cap(site, "save", "-c", "org")["file"])
+    assert json.loads(saved.read_text())["did"] == {"uri": contexts["org"]}
+    assert cap(site, "load", "-c", "org", str(saved))["roots"] == 0

@@ -1,6 +1,6 @@
 """Command lines of Docker's and Compose's getting-started pages, with `dms` in place of `docker`.
 
-Each does the same, or names the command that does. Only images, public ports and ids differ from
+Each does the same, or names the command that does. Only images, public ports, ids and the plural `volumes` differ from
 those pages, which are "What is Docker?", "Docker concepts", the workshop and Compose's quickstart in the repository
 docker/docs. A line that they do not have ends with `# more`.
 """
@@ -34,6 +34,19 @@ SERVER = (
 STAND_INS = {
     "docker/welcome-to-docker": SERVER.format(80),
 }
+COMPOSE = f"""
+x-small: &small {{image: "{IMAGE}", init: true, cpus: 0.2, mem_limit: 32m}}
+services:
+  web:
+    <<: *small
+    environment: {{REDIS_HOST: redis}}
+    command: [sh, -c, "echo serving; exec sleep 1000"]
+  redis:
+    <<: *small
+    command: [sh, -c, "echo ready; exec sleep 1000"]
+    volumes: ["data:/data"]
+volumes: {{data: }}
+"""
 ELSEWHERE = {
     "docker build -t getting-started .": "compose up -d",
     "docker build --platform linux/amd64 -t YOUR-USER-NAME/getting-started .": "compose up -d",
@@ -144,3 +157,14 @@ def test_run_with_a_terminal_gives_a_shell_and_its_exit_code(typed: Shell) -> No
     with typed.in_terminal("docker run -it --rm ubuntu echo at once  # more") as short:
         short.until("at once")
         assert short.ended() == 0
+
+
+def test_compose_commands_bring_a_project_up_and_down(typed: Shell, folder: Path) -> None:
+    (folder / "compose.yaml").write_text(COMPOSE)
+    assert typed("docker compose up -d").startswith("composetest  Running")
+    listed = typed("docker compose ps  # more")
+    assert re.findall(r"^(\w+) +1 +Running", listed, re.MULTILINE) == ["redis", "web"]
+    assert "REDIS_HOST=redis" in typed("docker compose exec web env")
+    assert sorted(typed("docker compose logs  # more").splitlines()) == ["redis | ready", "web   | serving"]
+    assert "composetest_data" in typed("docker compose down --volumes")
+    assert "composetest" not in typed("docker volumes ls  # more")

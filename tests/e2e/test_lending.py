@@ -1,11 +1,11 @@
-"""A lender takes its machine back from a guest, and removes what the guest has left."""
+"""A lender keeps a guest's caches, takes its machine back, and removes what the guest has left."""
 
 import secrets
 import subprocess
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import docker
@@ -22,6 +22,10 @@ from tests.support.site import Site, running_site
 pytestmark = pytest.mark.timeout(600)
 MB = 1_000_000
 SMALL = ("--yes", "--cpu", "0.5")
+DOWNLOAD_MODEL = (
+    'if [ -e "$HF_HUB_CACHE/model" ]; then echo cached; else echo downloads; '
+    f'mkdir -p "$HF_HUB_CACHE" && head -c {3 * MB} /dev/urandom > "$HF_HUB_CACHE/model"; fi'
+)
 
 
 @dataclass(frozen=True)
@@ -71,8 +75,20 @@ def owner(pool: Pool) -> Iterator[Visitor]:
         yield window
 
 
+def download_model(site: Site) -> str:
+    return site.cli("run", *SMALL, IMAGE, "sh", "-c", DOWNLOAD_MODEL).stdout.strip()
+
+
 def read_disks(lender: Site) -> dict[str, dict]:
     return {disk["DID"]: disk for disk in lender.ask("/dms/node/onboarding/lending/status")["Disk"]}
+
+
+def wait_for_cached_megabytes(lender: Site, megabytes: int) -> None:
+    wait_for(
+        lambda: sum(disk["CachesBytes"] for disk in read_disks(lender).values()) // MB == megabytes,
+        what=f"{megabytes} MB of caches",
+        timeout_s=30,
+    )
 
 
 def run_training(site: Site, name: str, folder: Path, *, exit_code: int) -> None:
@@ -101,6 +117,27 @@ def measure_with_du(folders: list[Path]) -> int:
 
 def list_files(folders: list[Path]) -> dict[Path, int]:
     return {path: path.stat().st_size for folder in folders for path in folder.rglob("*") if path.is_file()}
+
+
+def test_people_have_separate_caches_which_they_and_the_lender_clear(pool: Pool, owner: Visitor) -> None:
+    ann, lender = pool.guest, pool.lender
+    ann.cli("people", "add", "bob", "--role", "deployer")
+    login = {"DMS_URL": ann.url, "DMS_TOKEN": ann.json("people", "token", "bob")["token"]}
+    bob = replace(ann, environment={**ann.environment, **login})
+    bob.cli("costs", "accept-site", lender.document["did"])
+
+    assert [download_model(person) for person in (ann, bob)] == ["downloads", "downloads"]
+    wait_for_cached_megabytes(lender, 6)
+
+    node = lender.ask("/dms/node/volume/list")["Volumes"][0]["Peer"]  # both have the same host name
+    assert "is deleted" in bob.cli("volumes", "delete", ".job-cache", "--node", node).stdout
+    assert [download_model(person) for person in (ann, bob)] == ["cached", "downloads"]
+    wait_for_cached_megabytes(lender, 6)
+
+    owner.open("/lending/").get_by_role("button", name="Clear caches").click()
+    owner.page.get_by_text("Cleared 5.").wait_for()
+    owner.page.goto("about:blank")
+    wait_for(lambda: not list(lender.home.glob("work/volumes/*/*/0")), what="the removal", timeout_s=30)
 
 
 def test_workspace_waits_with_its_files_while_the_owner_takes_the_machine_back(

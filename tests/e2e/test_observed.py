@@ -8,6 +8,7 @@ import httpx
 import pytest
 
 from tests.support.collector import run_collector
+from tests.support.elastic import run_elastic
 from tests.support.envelopes import make_rest_client
 from tests.support.live.operations import (
     PATIENCE_S,
@@ -82,6 +83,36 @@ def test_logs_of_all_processes_reach_a_collector(observed: Site) -> None:
     complete(observed)
     assert observed.json("logger")["api_key"] == "(set)"
     observed.cli("logger", "--otlp", "", "--level", "info")
+
+
+def test_trace_has_spans_for_the_behavior_its_tasks_and_the_executor(observed: Site) -> None:
+    with run_collector() as apm, run_elastic() as index:
+        observed.cli("logger", "--otlp", f"{apm.url}/v1/traces", "--elastic", index.url, "--interval", "1")
+
+        def find_complete_traces() -> set[str]:
+            complete(observed)
+            roots = [span for span in apm.spans if span.name == "/dms/node/deployment/new"]
+            return {
+                root.trace
+                for root in roots
+                if {"web", "worker"} <= {span.process for span in apm.spans if span.trace == root.trace}
+                and any(
+                    span.name == "executor.process.start" for span in apm.spans if span.trace == root.trace
+                )
+            }
+
+        key, *_ = wait_for(
+            find_complete_traces, timeout_s=PATIENCE_S, what="a deployment's trace", every_s=0.5
+        )
+        spans = {span.key: span for span in apm.spans if span.trace == key}
+        start = next(span for span in spans.values() if span.name == "executor.process.start")
+        assert spans[start.parent].name == "allocation_start"
+        assert start.members["dms.allocation"]
+        assert not any(span.failed for span in spans.values())
+        wait_for(lambda: index.messages, what="lines, which go elsewhere")
+        assert not apm.records
+        observed.cli("logger", "--elastic", "")
+        observed.cli("logger", "--otlp", "")
 
 
 def test_metrics_cover_all_processes_and_require_authorization(observed: Site) -> None:

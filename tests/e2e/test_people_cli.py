@@ -210,4 +210,9 @@ def test_commands_that_need_no_running_site_work_while_it_is_down(site: Site, ev
     site.cli("down")
     done = site.cli("people", "role", "eve", "viewer", "--json")
     assert (json.loads(done.stdout)["role"], done.stderr) == ("viewer", "")
+    path = "/dms/node/logger"
+    dms(site, "cap", "grant", "eve", path, "--days", "1")
+    (held,) = [item["id"] for item in dms(site, "cap", "list")["items"] if item["capabilities"] == [path]]
+    renewed = dms(site, "cap", "renew", str(held))["tok"][0]["dms"]
+    assert (renewed["cap"], renewed["sub"]) == ([path], {"uri": eve["did"]})
     assert refused(site, "actor", "cmd", HELLO) == "site_down"

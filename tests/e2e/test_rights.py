@@ -46,6 +46,8 @@ def test_followed_log_ends_with_a_reason_when_the_account_is_disabled(site: Site
             command.kill()
     log = site.log("web")[of_other_tests:]
     assert "is broken off" in log and "without completing" not in log
+    site.cli("people", "enable", "follower")
+    assert "ticks" in site.cli("--url", site.url, "--token", token, "show", deployment).stdout
     shut_down(site, deployment)
 
 

@@ -1,4 +1,4 @@
-"""A service's life on the command line: it is updated, rolled back, stopped and started.
+"""A service's life on the command line: it is updated, rolled back, stopped, started and scaled.
 
 The tests share one compose project, and each leaves it running.
 """
@@ -138,3 +138,8 @@ def test_update_is_superseded_and_its_successor_is_cancelled(site, project):
     assert project.list_version_states()[:3] == ["cancelled", "superseded", "up"]
     assert "has no update to cancel" in site.cli("cancel", NAME, check=False).stderr
     assert project.read_column("execution_id") == before
+
+
+def test_scale_adds_a_replica(site, project):
+    site.cli("deployments", "scale", NAME, "web=2", "--wait")
+    assert list(project.read_column("status").values()) == ["running"] * 3

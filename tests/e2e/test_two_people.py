@@ -133,6 +133,14 @@ def test_visitors_and_one_user_cannot_take_all_connections(two: Two) -> None:
         assert "opened" in opened(site.token)
 
 
+def test_recipient_leaves_a_share(two: Two) -> None:
+    site = two.site
+    site.cli("share", "reports", "bob")
+    left = site.cli("--url", site.url, "--token", two.bob, "share", "admin/reports", "--leave")
+    assert "admin/reports is no longer shared with you" in left.stdout
+    assert two.ask(site.token, "share", ID="reports")["Shared"] == []
+
+
 def test_member_has_the_secrets_and_deployments_of_a_team_until_leaving_it(two: Two) -> None:
     site, team, value = two.site, "lab/vision", "key-of-the-team"
     site.ask("/dms/organisation/new", Name="lab")

@@ -45,6 +45,34 @@ def test_job_keeps_its_versions_while_a_new_job_gets_the_newest(machine: Machine
     assert "Failed to fetch" in error.detail
 
 
+POETRY = """
+[tool.poetry]
+name = "no-such-folder"
+[tool.poetry.dependencies]
+python = "^3.9"
+beta = "^1.0"
+[tool.poetry.group.docs]
+optional = true
+dependencies = { missing = "*" }
+[build-system]
+requires = ["poetry-core"]
+build-backend = "poetry.core.masonry.api"
+"""
+
+
+def test_poetry_project_gets_its_locked_packages_and_its_modules(machine: Machine) -> None:
+    publish_wheel(machine.index, "beta", "1.1")
+    files = {
+        "pyproject.toml": POETRY,
+        "poetry.lock": '[[package]]\nname = "beta"\nversion = "1.0"',
+        "src/lab/__init__.py": "print('lab')",
+    }
+
+    pins, output = machine.run(files, "import lab", python={"dependencies": "pyproject.toml"})
+
+    assert (pins.versions, output) == ({"beta": "1.0"}, "lab")
+
+
 def test_index_with_a_password_works_and_the_cache_does_not_keep_it(machine: Machine) -> None:
     (machine.index / "password").touch()
     files = {"requirements.txt": "--extra-index-url http://ann:${TOKEN}@index:8000/\nbeta"}

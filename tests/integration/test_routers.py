@@ -123,6 +123,16 @@ def test_old_address_forwards_to_its_holder_from_both_machines(rig):
     assert fetch_word(rig.web.inside, old, 1) == ""
 
 
+def test_host_machine_reaches_the_network_only_if_the_plan_includes_it(rig):
+    side = rig.mesh.sides[0]
+    assert fetch_word(side.machine.inside, rig.cache.address, 1) == ""
+    side.host = True
+    rig.mesh.apply()
+    assert fetch_word(side.machine.inside, rig.cache.address) == "cache"
+    assert rig.cache.arrivals[-1].sender == str(side.shares[""].router)
+    side.host = False
+
+
 def test_an_endpoint_that_another_site_names_gets_only_handshakes(rig):
     public, hidden = rig.mesh.sides
     with public.machine.lan.entered():

@@ -124,14 +124,15 @@ def test_flower_shows_the_tasks_of_a_deployment(stock, worker):
     flower.terminate()
 
 
-def test_celery_inspect_reveals_no_password(stock, worker):
+@pytest.mark.parametrize(("command", "expected"), [("conf", "worker_pool"), ("report", "kombu")])
+def test_celery_inspect_reveals_no_password(stock, worker, command, expected):
     password = (stock.home / "secrets" / "broker").read_text().strip()
     process = stock.start(
-        f"celery -A dmsweb inspect conf --timeout 30 --destination celery@{os.uname().nodename}"
+        f"celery -A dmsweb inspect {command} --timeout 30 --destination celery@{os.uname().nodename}"
     )
     assert process.wait(240) == 0, stock.output(process)
     output = stock.output(process)
-    assert "worker_pool" in output and password not in output and "DATABASES" not in output
+    assert expected in output and password not in output and "DATABASES" not in output
 
 
 def test_site_works_after_its_redis_was_killed(stock, worker):

@@ -98,6 +98,9 @@ def test_load_balancer_keeps_name_and_ports_through_an_update_and_its_own_crash(
     shop.ports, order = PORTS, {"update": {"order": "start-first"}, "healthcheck": CHECK}
     shop.deploy(web=make_web_service("v1", **order), proxy=proxy())
     (front,), place = shop.fronts(), shop.public("web")
+    assert front.attrs["HostConfig"]["ReadonlyRootfs"]
+    # Bits 12 and 13 are NET_ADMIN and NET_RAW.
+    assert b"CapBnd:\t0000000000003000\n" in front.exec_run(["cat", "/proc/1/status"]).output
     with closing(socket.socket(type=socket.SOCK_DGRAM)) as flow:
         flow.settimeout(10)
         flow.connect(shop.public("web", "udp"))

@@ -37,7 +37,7 @@ def until_it_says(vm_rig: VmRig, name: str, text: str) -> None:
     assert text in vm_rig.log(name)
 
 
-@pytest.mark.parametrize("uefi", rotate([False, True], 1, others=pytest.mark.soak))
+@pytest.mark.parametrize("uefi", rotate([True, False], 1, others=pytest.mark.soak))
 def test_disk_whose_grub_writes_to_the_screen_boots_and_accepts_ssh_at_its_published_port(
     vm_rig: VmRig, tmp_path: Path, uefi: bool
 ) -> None:

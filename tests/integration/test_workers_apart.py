@@ -1,6 +1,6 @@
 """A site whose worker node has a network and a Docker Engine of its own.
 
-The tests follow each other: the node gets work, is cut off, and returns.
+The tests follow each other: the node gets work, is cut off, returns, and is given up.
 """
 
 import json
@@ -157,3 +157,20 @@ def test_returning_node_keeps_pinned_work_and_the_lost_volume_and_drops_what_has
     assert get_only_allocation(site, work.pinned)["attempt"] == 1
     # The node needs a new connection to the broker for this.
     assert site.cli("exec", work.pinned, "--", "echo", "here").stdout == "here\n"
+
+
+def test_forced_removal_fails_pinned_work_and_the_node_removes_it_on_its_return(bed: Bed, work: Work) -> None:
+    site, worker = bed.sites[0], bed.workers[0]
+    end = ("worker", "end", "--node", worker.name)
+    assert f"the worker of {worker.name} runs" in site.cli(*end, "--force", check=False).stderr
+    worker.cli("down")
+    assert "--force" in site.cli(*end, check=False).stderr
+    assert find_running_machines(bed, work.pinned) == [worker.name]
+
+    assert site.json(*end, "--force")["Allocations"] == 1
+    wait_for(lambda: site.json("show", work.pinned)["status"] == "Failed", what="its end")
+    assert "was given up" in site.json("show", work.pinned)["reason"]
+    bed.cli("start", worker.name)
+    wait_for(
+        lambda: not list_containers(worker, running=False), what="the removal of its containers", timeout_s=60
+    )

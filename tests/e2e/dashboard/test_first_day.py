@@ -152,7 +152,7 @@ def test_administrator_agrees_to_the_price_and_the_friend_sees_the_work(
     expect(page.locator("#lending")).to_contain_text("0.05 of 1 lent")
 
 
-def test_other_site_is_drawn_and_its_connection_is_tested(owner: Visitor, admin: Visitor) -> None:
+def test_other_site_is_drawn_tested_blocked_and_unblocked(owner: Visitor, admin: Visitor) -> None:
     page = admin.open("/peers/topology/")
     page.wait_for_function(DRAWN_SITES)
     admin.open("/peers/")
@@ -161,4 +161,14 @@ def test_other_site_is_drawn_and_its_connection_is_tested(owner: Visitor, admin:
     page.get_by_role("button", name="Test the connection").click()
     expect(page.get_by_text("It answered within")).to_be_visible()
 
+    remove_all_work(admin.site)
+    page.get_by_role("button", name="Block", exact=True).click()
+    page.get_by_label("Reason, which the other site sees").fill("it floods us")
+    page.locator("#block-dialog").get_by_role("button", name="Block").click()
+    expect(page.locator("#peer-head")).to_contain_text("it floods us")
+    hello = ("actor", "cmd", "/public/hello", "--dest", admin.site.document["did"])
+    assert "it floods us" in owner.site.cli(*hello, check=False).stderr
+    page.get_by_role("button", name="Unblock").click()
+    expect(page.get_by_text("The site is unblocked.")).to_be_visible()
+    owner.site.cli(*hello)
     assert admin.complaints == []

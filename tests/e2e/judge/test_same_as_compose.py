@@ -20,8 +20,8 @@ from tests.support.engine import is_podman
 from workers.images import base
 
 CASES = Path(__file__).with_name("cases")
-# Few other tests run merged files or changed capabilities, and `members` covers the most fields.
-RELEASE_CASES = ("members", "merging", "rights")
+# Few other tests run merged files, a start order or changed capabilities, and `members` covers the most fields.
+RELEASE_CASES = ("members", "merging", "order", "rights")
 
 
 def list_cases():

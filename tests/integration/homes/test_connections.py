@@ -123,6 +123,15 @@ def test_third_site_of_an_ordinary_pool_learns_nothing_of_the_first(sites: Sites
     assert sites.flatmate.did.encode() not in stored
 
 
+def test_members_of_a_shared_pool_reach_each_other_without_a_link(sites: Sites) -> None:
+    for inviter, joiner in ((sites.friend, sites.desktop), (sites.desktop, sites.flatmate)):
+        link = inviter.json("machines", "invite", "--pool", "--shared")["Link"]
+        joined = joiner.cli("machines", "join", link, "--yes", "--connect", "anywhere")
+        assert "This is a shared pool" in joined.stderr
+
+    wait_for_connection(sites.friend, sites.flatmate)
+
+
 def test_stranger_reaches_no_page_and_no_rest_route(sites: Sites) -> None:
     paths = ["/", "/login/", "/admin/", "/static/dms/app.js", "/api/v1/deployments/", "/api/v1/actor/handle"]
 

@@ -9,7 +9,7 @@ from django.utils import timezone
 from deployments.access.firewall.rules import reroute_blocked_ports
 from deployments.access.firewall.selectors import compute_deployment_egress, compute_node_egresses
 from deployments.engine.advance import deployment_advance
-from deployments.models import Allocation
+from deployments.models import Allocation, Deployment
 from deployments.storage.volume.download import VolumeDownload
 from node.firewall import addresses
 from node.firewall.addresses import is_local_interface_address, resolve_host_cached
@@ -126,6 +126,18 @@ def test_work_that_joins_another_network_inherits_its_egress_rules(node):
     )
     with pytest.raises(ExecutorError, match="the network that it joins has a way out"):
         build_work_order(joining(own(node, make_container_ensemble()), egress="none"))
+
+
+def test_work_cannot_join_the_network_of_another_person_with_the_same_owner(node):
+    joined, tree = own(node, make_container_ensemble()), make_container_ensemble()
+    tree["allocations"]["web"]["execution"]["deployment_network"] = joined.pk
+    joining = factories.submit_ensemble(node, joined.owner, tree)
+    deployment_advance(joining.pk)
+    assert build_work_order(joining.instances.get()).egress == Egress()
+
+    Deployment.objects.filter(pk=joined.pk).update(person="another")
+    with pytest.raises(ExecutorError, match="whose network it joins"):
+        build_work_order(joining.instances.get())
 
 
 def test_a_deployment_reaches_its_own_published_port_while_it_holds_it(node):
