@@ -1,6 +1,6 @@
 """How many answers a bid request draws from 10,000 providers when 5 bids are wanted: simulated, 20 % loss.
 
-The product's sampling (`deployments.placement.bids.rules.sampling`) over a modelled mesh. The floor is what is wanted;
+The product's sampling (`deployments.bids.rules.sampling`) over a modelled mesh. The floor is what is wanted;
 the worst of all requests counts. `bids-1-of-100`: only one provider in a hundred can do it. `bids-unsure`: the
 orchestrator takes them for twice or half as many as they are.
 
@@ -21,7 +21,7 @@ from collections.abc import Callable
 
 from bench.result import Result
 from bench.sim.asking import Asked, Mesh, ask
-from deployments.placement.bids.rules.sampling import compute_lot
+from deployments.bids.rules.sampling import compute_lot
 
 PROVIDERS, WANTED, LOSS = 10_000, 5, 0.2
 REQUESTS, MESSAGES = 60, 12

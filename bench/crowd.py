@@ -49,10 +49,10 @@ def add(begin: int, end: int, *, node: Node, owners: list[Identity], now: dateti
 
     from django.db import transaction
 
+    from deployments.bids.services.bidding import compute_demand
+    from deployments.ensemble.document import serialize_ensemble
+    from deployments.ensemble.parse import parse_ensemble
     from deployments.models import Allocation, Deployment, Version
-    from deployments.placement.bids.services.bidding import compute_demand
-    from deployments.spec.ensemble.document import serialize_ensemble
-    from deployments.spec.ensemble.parse import parse_ensemble
 
     config = parse_ensemble(json.dumps(tree(0))).require_ensemble()
     same = {"demand": compute_demand(config).document()}
@@ -152,8 +152,8 @@ def add_array(waiting: int, *, node: Node, owner: Identity) -> Array:
     """Submit an array of so many tasks. They all wait, because no worker runs."""
     from django.utils import timezone
 
-    from deployments.operations.array.rules.tasks import ArrayTaskSet
-    from deployments.operations.array.services import ArrayOptions, submit_array
+    from deployments.arrays.rules.tasks import ArrayTaskSet
+    from deployments.arrays.services import ArrayOptions, submit_array
     from deployments.submission.submitted_file import parse_submitted_file
     from node.wake import suppress_wakeups
 

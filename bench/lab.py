@@ -1,6 +1,6 @@
 """`lab`: a month of a lab with 30 people, six teams and 12 machines, in simulated time, with the queue's own rules.
 
-The order (`deployments.placement.queue.rules.fairness`) and the backfill rule are the product's. People are modelled:
+The order (`deployments.queue.rules.fairness`) and the backfill rule are the product's. People are modelled:
 each sends a burst of jobs, waits for its end, and sends the next one some hours later. `max_runtime` is up to twice the
 real time.
 
@@ -17,13 +17,13 @@ from collections import Counter
 from dataclasses import dataclass
 
 from bench.result import Result
-from deployments.placement.queue.rules.backfill import (
+from deployments.queue.rules.backfill import (
     CapacityForecast,
     ExpectedRelease,
     QueuedDemand,
     schedule_queue,
 )
-from deployments.placement.queue.rules.fairness import (
+from deployments.queue.rules.fairness import (
     HOUR_S,
     FairShareGroup,
     FairShareRequest,
@@ -31,8 +31,8 @@ from deployments.placement.queue.rules.fairness import (
     order_by_fair_share,
 )
 from deployments.rules.demand import Demand, FreeCapacity
-from node.machine.rules.ledger import UNKNOWN_HEADROOM, build_ledger_view
-from node.machine.rules.resources import Resources
+from node.machines.rules.ledger import UNKNOWN_HEADROOM, build_ledger_view
+from node.machines.rules.resources import Resources
 
 MACHINES = 12
 CORES = 16

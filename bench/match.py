@@ -14,8 +14,8 @@ import time
 from collections.abc import Callable
 
 from bench.result import Result
+from deployments.ensemble.model import EdgeSpec
 from deployments.placement.matching import CostedOffer, Links, NodeDemand, PlacementProblem, solve_placement
-from deployments.spec.ensemble.model import EdgeSpec
 
 NODES, BIDS_EACH, PROVIDERS, EDGES = 20, 500, 2_000, 25
 # From edges that half the earth keeps to ones within a continent.

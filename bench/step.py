@@ -85,8 +85,8 @@ def _running(count: int) -> Deployment:
 
 def _end_one(deployment: Deployment) -> None:
     """End an allocation, and wish its next attempt."""
-    from deployments.lifecycle.allocation.rules.assignments import ExecutionEnd
-    from deployments.lifecycle.allocation.services.reports import record_allocation_end
+    from deployments.allocations.rules.assignments import ExecutionEnd
+    from deployments.allocations.services.reports import record_allocation_end
     from deployments.rules.failures import Cause
     from deployments.rules.states import AllocationStatus, Desired
 

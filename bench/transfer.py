@@ -34,7 +34,7 @@ from bench.site import BenchSite
 from bench.travel import warm_page_cache
 from bench.work import FLOOR, _sshd
 from dmsweb.cli.common.session import Session
-from dmsweb.client.files.upload import upload_path
+from dmsweb.client.uploads.upload import upload_path
 from dmsweb.home import Home
 
 TRANSPORT = os.environ.get("DMS_BENCH_TRANSPORT", "https")

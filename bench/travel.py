@@ -22,9 +22,9 @@ from pathlib import Path
 from bench.result import Result
 from bench.site import BenchSite
 from dmsweb.cli.common.session import Session
-from dmsweb.client.files.results.downloader import ResultsDownloader
-from dmsweb.client.files.results.mapping import ResultMapping
-from dmsweb.client.files.upload import upload_path
+from dmsweb.client.results.downloader import ResultsDownloader
+from dmsweb.client.results.mapping import ResultMapping
+from dmsweb.client.uploads.upload import upload_path
 from dmsweb.home import Home
 
 LARGE_BYTES, SMALL_FILES, SMALL_BYTES, FOLDERS = 1 << 30, 100_000, 1_000, 1_000

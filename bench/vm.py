@@ -18,7 +18,7 @@ import docker
 
 from bench.result import Result
 from bench.site import BenchSite
-from deployments.spec.ensemble.workload.model import Workload
+from deployments.ensemble.workload.model import Workload
 from tests.support import guest
 from workers.executors.order import ExecutionRequest
 from workers.executors.vm.guest import build_qemu_command

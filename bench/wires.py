@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
-from deployments.access.subnet.rules.wire import MTU
+from deployments.networks.rules.wire import MTU
 from dmsweb.testbed.shell import PATH, run_program
 
 SECONDS, ECHOES = 4, 500

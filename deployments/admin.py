@@ -13,10 +13,10 @@ from django.utils.safestring import SafeString
 from capabilities.admin import ReadOnlyAdmin, build_fixed_values_filter
 from capabilities.caller import get_caller_identity
 from capabilities.paging import prefix_related_fields
-from deployments.access.subnet import admin as _subnet  # noqa: F401
-from deployments.billing.cost import admin as _cost  # noqa: F401
-from deployments.billing.usage import admin as _usage  # noqa: F401
-from deployments.lifecycle.chain import admin as _chain  # noqa: F401
+from deployments.arrays import admin as _array  # noqa: F401
+from deployments.chains import admin as _chain  # noqa: F401
+from deployments.costs import admin as _cost  # noqa: F401
+from deployments.datasets import admin as _dataset  # noqa: F401
 from deployments.models import (
     RELATED_DEFERRED_FIELDS,
     AcceptedSite,
@@ -47,18 +47,18 @@ from deployments.models import (
     VmImage,
     WebAddress,
 )
-from deployments.operations.array import admin as _array  # noqa: F401
-from deployments.operations.schedule import admin as _schedule  # noqa: F401
+from deployments.networks import admin as _subnet  # noqa: F401
 from deployments.pages.detail import build_deployment_page
 from deployments.pages.form.views import deployment_new
-from deployments.pages.quota import SET as SET_QUOTA
-from deployments.pages.quota import quota_page
-from deployments.placement.queue.views import SET_WEIGHT
-from deployments.placement.queue.views import queue as queue_page
+from deployments.queue.views import SET_WEIGHT
+from deployments.queue.views import queue as queue_page
+from deployments.quotas.views import SET as SET_QUOTA
+from deployments.quotas.views import quota_page
 from deployments.remote import admin as _remote  # noqa: F401  (Django finds only this module by itself)
 from deployments.rules.events import EventKind
-from deployments.storage.dataset import admin as _dataset  # noqa: F401
-from deployments.storage.transfer import admin as _transfer  # noqa: F401
+from deployments.schedules import admin as _schedule  # noqa: F401
+from deployments.transfers import admin as _transfer  # noqa: F401
+from deployments.usage import admin as _usage  # noqa: F401
 from deployments.views import (
     DELETE,
     NEW,

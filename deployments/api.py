@@ -18,23 +18,30 @@ from rest_framework.response import Response
 
 from capabilities.caller import detect_request_source, get_caller_identity
 from capabilities.rules.refusal import Refusal
-from deployments.access.exec.services import EXEC
-from deployments.access.open.selectors import Publication, group_publications
-from deployments.access.sharing.values import format_visible_command, get_visible_ensemble, get_visible_source
-from deployments.entry.manifest import build_deployment_manifest
-from deployments.lifecycle.chain.rest import PredecessorNamesMixin
-from deployments.lifecycle.notice.last_seen import record_owner_view
+from deployments.addresses.selectors import Publication, group_publications
+from deployments.chains.rest import PredecessorNamesMixin
+from deployments.comparisons.namesakes import describe_namesakes
+from deployments.costs.services.prices import sum_hourly_price
+from deployments.exec.services import EXEC
+from deployments.formats.answers import Doubt, GivenPort, PublicPort, Reason
+from deployments.formats.manifest import Manifest
+from deployments.jobs.periods import load_job_periods
+from deployments.jobs.periods_api import JobPeriodsSerializer
+from deployments.jobs.progress_selectors import JobProgress, Progress, load_job_progress
+from deployments.manifest import build_deployment_manifest
 from deployments.messages import PUBLIC_HELP
 from deployments.models import LIST_DEFERRED_FIELDS, Allocation, Deployment, DeploymentEvent
-from deployments.monitoring.periods.api import JobPeriodsSerializer
-from deployments.monitoring.periods.selectors import load_job_periods
-from deployments.monitoring.progress.selectors import JobProgress, Progress, load_job_progress
-from deployments.operations.change.api import UpdateSerializer
-from deployments.operations.change.selectors import UPDATE, find_active_update
-from deployments.pages.comparison.namesakes import describe_namesakes
+from deployments.notices.last_seen import record_owner_view
 from deployments.pages.listing import derive_listed_state, load_lost_parts
-from deployments.placement.price.services import sum_hourly_price
-from deployments.placement.queue.services.queue import QueuePosition, compute_queue_positions
+from deployments.queue.services.queue import QueuePosition, compute_queue_positions
+from deployments.results.api import (
+    FILE_PARAMETER,
+    RESULTS_PARAMETERS,
+    RESULTS_RESPONSES,
+    require_final_allocation,
+    send_attempt_results,
+    send_results,
+)
 from deployments.rules import states
 from deployments.selectors import (
     deployment_get,
@@ -45,25 +52,18 @@ from deployments.selectors import (
 )
 from deployments.services.succession import find_succession_status
 from deployments.services.unconfirmed_ends import list_unreached_hosts
-from deployments.spec.formats.answers import Doubt, GivenPort, PublicPort, Reason
-from deployments.spec.formats.manifest import Manifest
-from deployments.storage.results.api import (
-    FILE_PARAMETER,
-    RESULTS_PARAMETERS,
-    RESULTS_RESPONSES,
-    require_final_allocation,
-    send_attempt_results,
-    send_results,
-)
-from node.capability.rules.money import TotalDocument
-from node.machine.api import AllocationId
-from node.machine.rules.gpus import GpuDocument
+from deployments.sharing.values import format_visible_command, get_visible_ensemble, get_visible_source
+from deployments.updates.api import UpdateSerializer
+from deployments.updates.selectors import UPDATE, find_active_update
+from node.machines.api import AllocationId
+from node.machines.rules.gpus import GpuDocument
 from node.pages.lists import ExportMixin, build_paginated_response, paginated_action
 from node.pages.rest_actions import BehaviorAction, BehaviorViewSet, RequestFields
 from node.pages.rest_fields import NAME_LOOKUP, STATE_HELP
 from node.pages.rules.states import get_state_label
 from node.pages.shapes import schema_from_return_type
 from node.peers.selectors.names import SiteNames
+from node.profile.rules.money import TotalDocument
 
 VERSION_HELP = "The number of the version that is wanted."
 ROW_ACTIONS = {

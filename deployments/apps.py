@@ -13,22 +13,22 @@ class DeploymentsConfig(AppConfig):
     def ready(self) -> None:
         """Register everything that this package adds to lower packages."""
         from capabilities.rules.statements import register_statements
+        from deployments.consent.services import accept_site
         from deployments.engine.freed_resources import on_resources_freed
         from deployments.monitoring import tracing
-        from deployments.monitoring.metrics import collect_deployment_metrics
+        from deployments.monitoring.prometheus import collect_deployment_metrics
         from deployments.needs.commands import register_watches
-        from deployments.placement.consent.services import accept_site
-        from deployments.remote.goodbye.services import end_work_with_site
+        from deployments.remote.services.goodbye import end_work_with_site
         from deployments.remote.services.routing import resolve_allocation_inbox, resolve_ensemble_inbox
-        from deployments.storage.results.release import remember_former_addresses
+        from deployments.results.release import remember_former_addresses
         from node.actors.registry import load_behaviors
         from node.actors.rules.inboxes import ROUTES
-        from node.machine.signals import capacity_freed
+        from node.machines.signals import capacity_freed
         from node.models import Peer
         from node.peers.signals import agreement_ended_there, agreement_made
         from node.status.metrics import SOURCES
 
-        register_statements("deployments.statements")
+        register_statements("deployments")
         load_behaviors("deployments")
         register_watches()
         tracing.register_tracing()

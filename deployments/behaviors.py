@@ -11,33 +11,26 @@ from pydantic import Field
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import parse_time_or_span
-from deployments import messages
-from deployments.access import worker_interfaces
-from deployments.access.logs.query import LogQuery
-from deployments.access.open.publishing import list_inherited_publications
-from deployments.access.open.selectors import group_publications, list_publications
-from deployments.access.sharing.teams import (
-    require_deployment_owner,
-    require_permitted_team,
-    set_deployment_team,
-)
+from deployments import messages, worker_interfaces
+from deployments.addresses.publishing import list_inherited_publications
+from deployments.addresses.selectors import group_publications, list_publications
+from deployments.allocations.rules.usage import AllocationUsage
+from deployments.allocations.selectors import list_unresponsive_hosts, load_current_usage
+from deployments.chains.visibility import reveal_predecessors
+from deployments.consent.rules import Machines
 from deployments.engine.desired_state import (
     request_allocation_start,
     set_grace_period,
     start_ended_deployment,
 )
 from deployments.engine.preview import preview_next_step
-from deployments.entry.manifest import build_deployment_manifest
-from deployments.lifecycle.allocation.lost_disks import require_disks_kept
-from deployments.lifecycle.allocation.rules.usage import AllocationUsage
-from deployments.lifecycle.allocation.selectors import list_unresponsive_hosts, load_current_usage
-from deployments.lifecycle.chain.visibility import reveal_predecessors
-from deployments.lifecycle.nodes.selectors import find_offline_work
-from deployments.lifecycle.version.selectors import load_version_ensemble
+from deployments.ensemble.graph import list_intermediate_tasks
+from deployments.formats.answers import PublicPort
+from deployments.logs.rules.query import LogQuery
+from deployments.machines.selectors import find_offline_work
+from deployments.manifest import build_deployment_manifest
 from deployments.models import Allocation, Deployment
-from deployments.operations.change.replacement import require_unchanged_files_kept, resolve_new_deployment
-from deployments.placement.consent.rules import Machines
-from deployments.placement.queue.services.queue import compute_queue_positions
+from deployments.queue.services.queue import compute_queue_positions
 from deployments.remote.services.parts import retry_part_stops
 from deployments.rules import states
 from deployments.rules.sharing import Level
@@ -52,11 +45,17 @@ from deployments.services.stop import request_deployment_stop
 from deployments.services.succession import list_successors
 from deployments.services.timeline import list_timeline_notices
 from deployments.services.unconfirmed_ends import list_unreached_hosts
-from deployments.spec.ensemble.graph import list_intermediate_tasks
-from deployments.spec.formats.answers import PublicPort
+from deployments.sharing.teams import (
+    require_deployment_owner,
+    require_permitted_team,
+    set_deployment_team,
+)
 from deployments.statements.requests import StopRequested
 from deployments.submission import gate
 from deployments.submission.services import list_submission_warnings, submit_deployment
+from deployments.updates.replacement import require_unchanged_files_kept, resolve_new_deployment
+from deployments.versions.selectors import load_version_ensemble
+from deployments.vms.lost_disks import require_disks_kept
 from node.actors.idempotency import record_affected_work
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message

@@ -6,17 +6,17 @@ from typing import Any, Literal, TypedDict
 from pydantic import Field, ValidationInfo, field_validator
 
 from capabilities.rules.times import parse_time_or_span
-from deployments.access.logs.query import CONTEXT_MAX, PREVIOUS, SEARCH_MAX, LogQuery
-from deployments.lifecycle.allocation.rules.usage import AllocationUsage
-from deployments.lifecycle.chain.rules import AFTER_MAX
-from deployments.placement.consent.rules import Machines
-from deployments.placement.quota.rules import RUNTIME_MAX_S
+from deployments.allocations.rules.usage import AllocationUsage
+from deployments.chains.rules import AFTER_MAX
+from deployments.consent.rules import Machines
+from deployments.ensemble.workload.model import GRACE_MAX_S
+from deployments.formats.answers import Doubt, NamedVolume, PublicPort, Reason
+from deployments.formats.manifest import Manifest
+from deployments.logs.rules.query import CONTEXT_MAX, PREVIOUS, SEARCH_MAX, LogQuery
+from deployments.quotas.rules import RUNTIME_MAX_S
 from deployments.rules.outcomes import Outcome
 from deployments.rules.overrides import Setting
 from deployments.selectors import AllocationView
-from deployments.spec.ensemble.workload.model import GRACE_MAX_S
-from deployments.spec.formats.answers import Doubt, NamedVolume, PublicPort, Reason
-from deployments.spec.formats.manifest import Manifest
 from node.actors.rules.message import Message
 from node.actors.rules.shapes import Shaped
 

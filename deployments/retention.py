@@ -11,20 +11,20 @@ from capabilities.retention import (
     MaxCountRule,
     RetentionRule,
 )
-from deployments.access.exec.services import prune_exec_sessions
-from deployments.access.open.token.services import prune_service_tokens
-from deployments.access.open.visits import prune_visits
-from deployments.billing.cost.services.charges import prune_charges
-from deployments.billing.usage.services import roll_up_usage
-from deployments.lifecycle.allocation.services.retention import prune_replaced_instances
-from deployments.lifecycle.allocation.services.samples import prune_allocation_samples
-from deployments.lifecycle.version.services import prune_old_versions
+from deployments.addresses.tokens import prune_service_tokens
+from deployments.addresses.visits import prune_visits
+from deployments.allocations.services.retention import prune_replaced_instances
+from deployments.allocations.services.samples import prune_allocation_samples
+from deployments.arrays.services import prune_old_arrays
+from deployments.costs.services.charges import prune_charges
+from deployments.exec.services import prune_exec_sessions
 from deployments.models import Allocation
-from deployments.operations.array.services import prune_old_arrays
-from deployments.operations.cleanup.removal import prune_old_deployments
+from deployments.removal.services import prune_old_deployments
+from deployments.results.retention import prune_results_copies
 from deployments.rules.states import TRANSFER_OPEN
-from deployments.storage.results.retention import prune_results_copies
-from deployments.storage.transfer.incoming import prune_incoming_copies
+from deployments.transfers.incoming import prune_incoming_copies
+from deployments.usage.services import roll_up_usage
+from deployments.versions.services import prune_old_versions
 
 _PLACED = Allocation.objects.filter(deployment=OuterRef("deployment"), round=OuterRef("round"), current=True)
 RULES: list[RetentionRule] = [

@@ -14,10 +14,13 @@ from capabilities.people.services import describe_team_denial, list_team_ids
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import can_see_all_deployments, get_scoped_deployment_id
-from deployments.lifecycle.nodes.selectors import find_offline_instances, list_placed_jobs
-from deployments.lifecycle.rights.rules import ContainerRights, is_affected_by_restrictions
-from deployments.lifecycle.rights.services import list_restriction_warnings
-from deployments.lifecycle.version.selectors import find_readable_ensemble
+from deployments.allowances.rights import list_restriction_warnings
+from deployments.allowances.rules.rights import ContainerRights, is_affected_by_restrictions
+from deployments.ensemble.problems import Problem
+from deployments.ensemble.replica_expansion import list_shared_writer_warnings
+from deployments.ensemble.standby import list_standby_data_warnings
+from deployments.formats.answers import GivenPort
+from deployments.machines.selectors import find_offline_instances, list_placed_jobs
 from deployments.models import (
     HOLDS_NAME,
     LIST_DEFERRED_FIELDS,
@@ -37,13 +40,10 @@ from deployments.rules.events import EventKind
 from deployments.rules.machines import list_split_network_warnings
 from deployments.rules.outcomes import Outcome
 from deployments.rules.sharing import Level
-from deployments.spec.ensemble.problems import Problem
-from deployments.spec.ensemble.replica_expansion import list_shared_writer_warnings
-from deployments.spec.ensemble.standby import list_standby_data_warnings
-from deployments.spec.formats.answers import GivenPort
+from deployments.versions.selectors import find_readable_ensemble
 from node.actors.registry import REGISTRY
-from node.machine.rules.instances import FIRST_ROUND
-from node.machine.rules.resources import Resources, sum_resource_amounts
+from node.machines.rules.instances import FIRST_ROUND
+from node.machines.rules.resources import Resources, sum_resource_amounts
 
 # No id is longer, and SQLite refuses a pattern of 50 kB.
 ID_LENGTH = 64

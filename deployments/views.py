@@ -8,21 +8,21 @@ from django.views.decorators.http import require_POST, require_safe
 
 from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
-from deployments.lifecycle.allocation.empty_starts import list_jobs_starting_empty
+from deployments.allowances.views import grant_posted_allowances
+from deployments.comparisons.namesakes import describe_namesake_rows
+from deployments.consent.rules import CONSENT_NEEDED
+from deployments.consent.views import accept_posted_sites, ask_again_if_repriced
+from deployments.costs.views.prices import invoke_with_answers
 from deployments.models import Deployment
 from deployments.pages.actions.rows import build_row_actions
-from deployments.pages.allowances import grant_posted_allowances
-from deployments.pages.comparison.namesakes import describe_namesake_rows
 from deployments.pages.listing import COLUMNS, get_origin_choices, load_deployment_listing, load_row_progress
-from deployments.pages.schedules import list_schedule_lines
-from deployments.placement.consent.rules import CONSENT_NEEDED
-from deployments.placement.consent.views import accept_posted_sites, ask_again_if_repriced
-from deployments.placement.price.views import invoke_with_answers
+from deployments.results.empty_starts import list_jobs_starting_empty
+from deployments.schedules.list_views import list_schedule_lines
 from deployments.selectors import visible_to
 from node.actors import invocation
 from node.actors.rules.impact import DELETES_DATA
-from node.capability.rules.money import ABOVE_LIMIT
 from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
+from node.profile.rules.money import ABOVE_LIMIT
 
 INFO = "/dms/node/deployment/info"
 LIST = "/dms/node/deployment/list"

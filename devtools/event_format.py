@@ -9,7 +9,7 @@ from pathlib import Path
 from google.protobuf.descriptor import FileDescriptor
 from google.protobuf.descriptor_pb2 import FileDescriptorSet
 
-TARGET = Path(__file__).parents[1] / "deployments/monitoring/curves/rules/event.binpb"
+TARGET = Path(__file__).parents[1] / "deployments/metrics/rules/event.binpb"
 
 
 def add_with_imports(definitions: FileDescriptorSet, file: FileDescriptor) -> None:

@@ -83,7 +83,7 @@ app.conf.update(
     beat_schedule=BEAT_SCHEDULE,
     beat_scheduler="workers.runtime.beat:Scheduler",
     imports=[
-        "workers.notice.tasks",
+        "workers.notices.tasks",
         "workers.tasks",
         "workers.runtime.beat",
         "workers.runtime.bootsteps",

@@ -17,8 +17,8 @@ from django.utils.cache import add_never_cache_headers
 
 from capabilities.caller import get_caller_address
 from capabilities.rules.hosts import is_loopback_host, replace_dashboard_host
-from dmsweb.proxy.rules.hosts import split_host_header
-from node.machine.rules.ports import LOOPBACK
+from dmsweb.addresses.rules.hosts import split_host_header
+from node.machines.rules.ports import LOOPBACK
 
 
 class DashboardHostMiddleware:

@@ -16,8 +16,8 @@ from django.conf import settings
 from django.utils.crypto import salted_hmac
 
 from capabilities.rules.hosts import is_loopback_host
+from dmsweb.addresses.rules.headers import Headers, parse_request_cookies
 from dmsweb.api.limits import Application, Receive, Scope, Send
-from dmsweb.proxy.rules.headers import Headers, parse_request_cookies
 
 
 class LoginBindingMiddleware:

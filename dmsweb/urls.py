@@ -3,11 +3,11 @@
 from django.contrib import admin
 from django.urls import URLPattern, URLResolver, include, path
 
-from deployments.operations.hook.views import receive_hook_call
-from deployments.placement.pool.views import machine_invite, machines
+from deployments.hooks.views import receive_hook_call
+from deployments.machines.views import machine_invite, machines
 from dmsweb.api.monitoring import MetricsView, livez, readyz
 from dmsweb.site.views import first_run, site_settings
-from node.backup.views import backups
+from node.backups.views import backups
 from node.peers.views import landing
 
 # django-allauth uses this view, too, when somebody tries too often.
@@ -26,19 +26,19 @@ urlpatterns: list[URLPattern | URLResolver] = [
     path("nodes/invite/", machine_invite, name="node-invite"),
     path("nodes/", include("node.urls")),
     path("deployments/", include("deployments.urls")),
-    path("volumes/", include("deployments.storage.volume.urls")),
-    path("volumes/", include("deployments.access.browse.urls")),
-    path("volumes/", include("deployments.storage.backup.urls")),
-    path("volumes/", include("deployments.storage.dataset.urls")),
-    path("images/", include("deployments.storage.image.urls")),
-    path("schedules/", include("deployments.operations.schedule.urls")),
-    path("secrets/", include("deployments.pages.secrets")),
-    path("vm-images/", include("deployments.operations.vm.urls")),
-    path("queue/", include("deployments.placement.queue.urls")),
-    path("usage/", include("deployments.billing.usage.urls")),
-    path("costs/", include("deployments.billing.cost.urls")),
+    path("volumes/", include("deployments.volumes.urls")),
+    path("volumes/", include("deployments.browse.urls")),
+    path("volumes/", include("deployments.backups.urls")),
+    path("volumes/", include("deployments.datasets.urls")),
+    path("images/", include("deployments.images.urls")),
+    path("schedules/", include("deployments.schedules.urls")),
+    path("secrets/", include("deployments.secrets.views")),
+    path("vm-images/", include("deployments.vms.urls")),
+    path("queue/", include("deployments.queue.urls")),
+    path("usage/", include("deployments.usage.urls")),
+    path("costs/", include("deployments.costs.urls")),
     path("jobs/", include("deployments.remote.urls")),
-    path("notices/", include("node.notice.urls")),
+    path("notices/", include("node.notices.urls")),
     path("hooks/<str:secret>", receive_hook_call, name="hook"),
     path("peers/", include("node.peers.urls")),
     path("help/", include("dmsweb.manual.urls")),

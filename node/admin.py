@@ -16,10 +16,10 @@ from capabilities.audit.recorder import record_changes
 from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import is_root, record_audit_entry
-from node.allowance.rules import parse_allowance
-from node.allowance.services import set_allowances_for_everybody
-from node.backup import admin as backup  # noqa: F401 - registers its pages
-from node.machine.views import node_offboard, node_onboard
+from node.allowances.rules import parse_allowance
+from node.allowances.services import set_allowances_for_everybody
+from node.backups import admin as backup  # noqa: F401 - registers its pages
+from node.machines.views import node_offboard, node_onboard
 from node.models import (
     Allowance,
     BenchmarkRun,
@@ -48,7 +48,7 @@ from node.models import (
     UsageSample,
     Volume,
 )
-from node.notice import admin as notices  # noqa: F401 - registers its pages
+from node.notices import admin as notices  # noqa: F401 - registers its pages
 from node.pages.panel import render_in_admin
 from node.pages.requests import flash_success, invoke_as_user
 from node.pages.rules.formats import describe_connection

@@ -17,7 +17,7 @@ class NodeConfig(AppConfig):
         from node.peers.services.outgoing import enqueue_revocations
         from node.peers.services.revocations import schedule_revocation_gossip
 
-        register_statements("node.statements")
+        register_statements("node")
         load_behaviors("node")
         add_revocation_listener(enqueue_revocations)
         add_revocation_listener(schedule_revocation_gossip)

@@ -10,18 +10,18 @@ from capabilities.audit.recorder import Recorded, RecordedRows
 from capabilities.models import Identity
 from capabilities.statement_columns import StatedEvent
 from node.actors.models import IdempotentRequest as IdempotentRequest
-from node.allowance.models import Allowance as Allowance
-from node.backup.models import BackupRepository as BackupRepository
-from node.backup.models import BackupRun as BackupRun
-from node.backup.models import Snapshot as Snapshot
+from node.allowances.models import Allowance as Allowance
+from node.backups.models import BackupRepository as BackupRepository
+from node.backups.models import BackupRun as BackupRun
+from node.backups.models import Snapshot as Snapshot
 from node.firewall.models import FirewallRule as FirewallRule
 from node.hosts.models import Host as Host
 from node.hosts.models import Leadership as Leadership
-from node.image.models import Image as Image
+from node.images.models import Image as Image
 from node.logger.rules.settings import LEVELS
-from node.notice.models import Channel as Channel
-from node.notice.models import Delivery as Delivery
-from node.notice.models import Notice as Notice
+from node.notices.models import Channel as Channel
+from node.notices.models import Delivery as Delivery
+from node.notices.models import Notice as Notice
 from node.peers.models import Invitation as Invitation
 from node.peers.models import NetworkHost as NetworkHost
 from node.peers.models import Outgoing as Outgoing
@@ -33,7 +33,7 @@ from node.periodic.models import PeriodicTask as PeriodicTask
 from node.site.models import SiteSettings as SiteSettings
 from node.storage.models import SiteStorage as SiteStorage
 from node.storage.models import StoredFile as StoredFile
-from node.volume.models import Volume as Volume
+from node.volumes.models import Volume as Volume
 from node.workers.models import ServiceCertificate as ServiceCertificate
 
 # Large columns to defer when a list shows only the node's name.

@@ -5,11 +5,11 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol, TypedDict, runtime_checkable
 
-from node.backup.rules.location import RepositoryLocation
-from node.capability.rules.benchmark import Figure
-from node.machine.rules.hardware import HardwareDocument, UsageDocument
+from node.backups.rules.location import RepositoryLocation
+from node.machines.rules.hardware import HardwareDocument, UsageDocument
 from node.peers.rules.endpoint import EndpointStatus
 from node.peers.rules.multiaddr import get_transport_name
+from node.profile.rules.benchmark import Figure
 
 if TYPE_CHECKING:
     from node.storage.models import SiteStorage
@@ -27,15 +27,15 @@ class HardwareProbe(Protocol):
     """Measures the machine on which this process runs."""
 
     def hardware(self) -> HardwareDocument:
-        """Return the hardware facts, in the form of `node.machine.rules.hardware.HardwareFacts.document()`."""
+        """Return the hardware facts, in the form of `node.machines.rules.hardware.HardwareFacts.document()`."""
 
     def usage(self) -> UsageDocument:
-        """Return what all programs use now, in the form of `node.machine.rules.hardware.MachineUsage.document()`."""
+        """Return what all programs use now, in the form of `node.machines.rules.hardware.MachineUsage.document()`."""
 
     def benchmark(self, budget_s: float) -> dict[str, Figure]:
         """Measure the machine within the time.
 
-        Return figures by name (`node.capability.rules.benchmark.FIGURE_LABELS`).
+        Return figures by name (`node.profile.rules.benchmark.FIGURE_LABELS`).
         """
 
     def interfaces(self) -> list[Interface]:

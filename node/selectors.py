@@ -15,9 +15,9 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.snapshot import read_in_groups
 from capabilities.services import authorize, can_see_all_deployments, get_scoped_deployment_id
 from node.hosts.rules.lease import get_own_leader_term
-from node.machine.rules.gpus import Gpu
-from node.machine.rules.hardware import HardwareFacts
-from node.machine.rules.resources import Resources
+from node.machines.rules.gpus import Gpu
+from node.machines.rules.hardware import HardwareFacts
+from node.machines.rules.resources import Resources
 from node.models import (
     BenchmarkRun,
     ForeignContainer,

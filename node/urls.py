@@ -2,9 +2,9 @@
 
 from django.urls import path
 
-from node.capability import views as views_capability
 from node.firewall import views as views_firewall
-from node.machine import views
+from node.machines import views
+from node.profile import views as views_capability
 
 urlpatterns = [
     path("<uuid:pk>/", views.node_detail, name="node"),

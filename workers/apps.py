@@ -15,34 +15,34 @@ class WorkersConfig(AppConfig):
         """Register the ports of `node` and `deployments`."""
         from django.conf import settings
 
-        from deployments.access.worker_interfaces import WORKER_INTERFACES
+        from deployments.worker_interfaces import WORKER_INTERFACES
         from node.outside import OUTSIDE as NODE
         from node.selectors import has_onboarded_gpus
+        from workers.addresses.source import AllocationConnections
+        from workers.backups.access import ensure_repository
+        from workers.backups.restore import list_snapshot_folder
+        from workers.datasets.store import require_original_store
+        from workers.exec.terminals import AllocationTerminals
         from workers.executors.registry import resolve_container_name
         from workers.images.tags import find_local_image_id, resolve_tag_digest
         from workers.iroh import control as iroh_control
+        from workers.logs.source import AllocationLogs
         from workers.p2p.control import SOCKET
         from workers.probes import MachineProbe
         from workers.probes.network import is_shared_folder, resolve_host_address
         from workers.probes.ports import describe_port_holder, list_site_ports
-        from workers.remote.results import AllocationResults
-        from workers.storage.backup.access import ensure_repository
-        from workers.storage.backup.volumes.restore import list_snapshot_folder
-        from workers.storage.dataset.store import require_original_store
-        from workers.storage.files.git import fetch_git_commit
-        from workers.storage.files.store import BundleStore
-        from workers.storage.results.browsing import find_offline_results
-        from workers.storage.results.snapshots import SiteSnapshots
-        from workers.storage.site.access import verify_storage_access
-        from workers.storage.site.templates import StoredTemplates
-        from workers.storage.volume.folders import list_owner_volume_names
-        from workers.streams.connection.source import AllocationConnections
-        from workers.streams.log.source import AllocationLogs
-        from workers.streams.terminals import AllocationTerminals
+        from workers.results.browsing import find_offline_results
+        from workers.results.remote import AllocationResults
+        from workers.results.snapshots import SiteSnapshots
+        from workers.storage.access import verify_storage_access
+        from workers.storage.templates import StoredTemplates
         from workers.transport.https import HttpsTransport
         from workers.transport.iroh import IrohTransport
         from workers.transport.libp2p import Libp2pTransport
         from workers.transport.local import LocalTransport
+        from workers.uploads.git import fetch_git_commit
+        from workers.uploads.store import BundleStore
+        from workers.volumes.folders import list_owner_volume_names
 
         libp2p = Libp2pTransport(settings.DMS_HOME.get_socket_path(SOCKET))
         endpoint = iroh_control.EndpointClient(settings.DMS_HOME.get_socket_path(iroh_control.SOCKET))

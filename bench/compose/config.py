@@ -17,12 +17,12 @@ from pathlib import Path
 import yaml
 
 from capabilities.rules import units
-from deployments.spec.ensemble.fields.field_types import SIZES
-from deployments.spec.ensemble.problems import Problem
-from deployments.spec.translate.compose import translate_compose
-from deployments.spec.translate.notes import Translation
-from dmsweb.client.files.compose import make_bytes_reader, make_folder_lister, make_text_reader
-from dmsweb.client.files.uploads import Uploads
+from deployments.compose.notes import Translation
+from deployments.compose.translation import translate_compose
+from deployments.ensemble.fields.field_types import SIZES
+from deployments.ensemble.problems import Problem
+from dmsweb.client.uploads.compose import make_bytes_reader, make_folder_lister, make_text_reader
+from dmsweb.client.uploads.uploads import Uploads
 
 TIMEOUT_S, MEMORY_BYTES = 30, 1 << 30
 # Compose would fetch a file that `include` or `extends` names by its address.

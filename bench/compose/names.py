@@ -3,11 +3,11 @@
 import os
 from pathlib import Path
 
-from deployments.spec.translate.notes import ComposeSection, TranslationNotes
-from deployments.spec.translate.ports import read_ports
-from deployments.spec.translate.project.reader import ProjectReader
-from deployments.spec.translate.project.variables import DOTENV, load_project_variables
-from dmsweb.client.files.compose import make_bytes_reader, translate_compose_files
+from deployments.compose.notes import ComposeSection, TranslationNotes
+from deployments.compose.ports import read_ports
+from deployments.compose.project.reader import ProjectReader
+from deployments.compose.project.variables import DOTENV, load_project_variables
+from dmsweb.client.uploads.compose import make_bytes_reader, translate_compose_files
 
 PATTERNS = ("compose.y*ml", "docker-compose.y*ml")
 

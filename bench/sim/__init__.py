@@ -1,9 +1,9 @@
 """Models of networks that are too large to run. Each module says which part is the product's own code.
 
     loop       the clock: events in order           links     delays
-    flooding   `node.network.admission` and `scores` against neighbours that flood
+    flooding   `node.p2p.admission` and `scores` against neighbours that flood
     sybils     one owner of many ids
-    asking     bid requests through a modelled mesh, answered by `deployments.placement.bids.rules.sampling`
+    asking     bid requests through a modelled mesh, answered by `deployments.bids.rules.sampling`
     fleet      the nodes of the bench `scale`
 
 Sockets, processor time and the losses of libp2p are not simulated. The median one-way delay is 40 ms, and one message

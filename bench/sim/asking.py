@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from bench.sim.links import WORLD, Delays
 from capabilities.config.numbers import NUMBERS
-from deployments.placement.bids.rules.sampling import BidTally, count_response, plan_next_wave, start_tally
+from deployments.bids.rules.sampling import BidTally, count_response, plan_next_wave, start_tally
 
 # Each picks half as many neighbours, and is picked by as many.
 DEGREE = 8

@@ -9,12 +9,12 @@ from django.utils import timezone
 from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
-from deployments.lifecycle.allocation.rules.assignments import (
+from deployments.allocations.rules.assignments import (
     EndedReport,
     ExecutionEnd,
     StartedReport,
 )
-from deployments.lifecycle.allocation.services.reports import store_instance_reports
+from deployments.allocations.services.reports import store_instance_reports
 from deployments.models import Allocation
 from deployments.rules.failures import Cause
 from deployments.services.stop import ADVANCE_TASK

@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from bench.sim.asking import Mesh
 from bench.sim.links import WORLD
 from bench.sim.loop import Loop
-from node.network.admission import (
+from node.p2p.admission import (
     DEPLOYMENT,
     HELLO,
     REVOCATION,
@@ -30,7 +30,7 @@ from node.network.admission import (
     GossipAdmission,
     GossipVerdict,
 )
-from node.network.scores import PeerScores
+from node.p2p.scores import PeerScores
 
 # What a flooder sends: well-formed and signed by itself, wrongly signed, no message at all, one message over and over.
 KINDS = ("signed", "forged", "malformed", "replayed")

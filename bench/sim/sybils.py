@@ -10,7 +10,7 @@ import random
 from dataclasses import dataclass
 
 from bench.sim.asking import Mesh, ask
-from deployments.placement.bids.rules.sampling import compute_lot, entitled, start_tally
+from deployments.bids.rules.sampling import compute_lot, entitled, start_tally
 
 WANTED = 5
 

@@ -31,7 +31,7 @@ class NetworkNumbers:
     # Delegations of others that came with messages, which checks count: for each sender.
     shown_tokens_max: int = 32
 
-    # Scores of peers, with the original's thresholds. node/network/scores.py has the value of each kind of behavior.
+    # Scores of peers, with the original's thresholds. node/p2p/scores.py has the value of each kind of behavior.
     score_gossip: float = -500.0
     score_publish: float = -1_000.0
     score_graylist: float = -2_500.0

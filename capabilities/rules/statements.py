@@ -9,12 +9,12 @@ these, or `X | None`.
 
 import dataclasses
 import importlib
-import pkgutil
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from datetime import datetime
 from enum import Enum
 from functools import cache
+from pathlib import Path
 from types import NoneType, UnionType
 from typing import (
     Any,
@@ -97,10 +97,17 @@ class PlainText(Statement):
         return self.text
 
 
+def list_statement_modules(package_name: str) -> list[str]:
+    """Return the modules in a package's folder `statements`, and the module of that name in each of its features."""
+    folder = Path(importlib.import_module(package_name).__path__[0])
+    files = sorted((*folder.glob("statements/[!_]*.py"), *folder.glob("*/statements.py")))
+    return [f"{package_name}.{file.parent.name}.{file.stem}" for file in files]
+
+
 def register_statements(package_name: str) -> None:
-    """Import the modules of a package of statements, so that a process can load what any other has stored."""
-    for module in pkgutil.iter_modules(importlib.import_module(package_name).__path__):
-        importlib.import_module(f"{package_name}.{module.name}")
+    """Import the statements of a package, so that a process can load what any other has stored."""
+    for module in list_statement_modules(package_name):
+        importlib.import_module(module)
 
 
 def load_statement(code: object, fields: object, text: str) -> Statement:

@@ -14,18 +14,17 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.statements import Statement
-from deployments.billing.cost.services.coverage import require_contract_coverage
+from deployments.bids.rules.request import parse_max_runtime_s, to_ledger_resources
+from deployments.bids.services.bidding import compute_demand
+from deployments.bids.services.predecessors import verify_outdated_instances, verify_predecessors
+from deployments.costs.services.coverage import require_contract_coverage
 from deployments.engine import instances
 from deployments.engine.desired_state import reopen_deployment
-from deployments.lifecycle.version.selectors import load_instance_ensembles
-from deployments.lifecycle.version.services import add_version_if_changed, create_version
+from deployments.ensemble.model import Ensemble
 from deployments.models import Allocation, Deployment, Job
-from deployments.placement.bids.rules.request import parse_max_runtime_s, to_ledger_resources
-from deployments.placement.bids.services.bidding import compute_demand
-from deployments.placement.bids.services.predecessors import verify_outdated_instances, verify_predecessors
-from deployments.placement.quota.services import load_deployment_demand, require_quota
-from deployments.placement.services.choice import to_priced_bids
-from deployments.placement.services.commit import commit_placement
+from deployments.placement.choice import to_priced_bids
+from deployments.placement.commit import commit_placement
+from deployments.quotas.services import load_deployment_demand, require_quota
 from deployments.remote.messages import INSTANCES_MAX, PartHeader, WantedInstance
 from deployments.remote.rules.offline import merge_offline_limits
 from deployments.remote.services import bids, jobs
@@ -34,13 +33,14 @@ from deployments.rules.events import EventKind
 from deployments.rules.states import COMMITTING, Desired
 from deployments.rules.versions import extract_allocations
 from deployments.services.timeline import record_timeline_event
-from deployments.spec.ensemble.model import Ensemble
 from deployments.statements.requests import AskedForBy
 from deployments.statements.status import CapacityReserved
-from deployments.storage.volume.remote.selectors import require_hosted_volumes
-from node.machine.rules.resources import Resources, sum_resource_amounts
-from node.machine.rules.succession import Predecessors, compute_resource_excess, compute_resource_maximum
-from node.machine.services.ledger import list_lender_allocation_ids
+from deployments.versions.selectors import load_instance_ensembles
+from deployments.versions.services import add_version_if_changed, create_version
+from deployments.volumes.site_selectors import require_hosted_volumes
+from node.machines.rules.resources import Resources, sum_resource_amounts
+from node.machines.rules.succession import Predecessors, compute_resource_excess, compute_resource_maximum
+from node.machines.services.ledger import list_lender_allocation_ids
 from node.models import Node
 
 

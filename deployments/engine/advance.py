@@ -15,7 +15,11 @@ from django.utils import timezone
 
 from capabilities.paging import prefix_related_fields
 from capabilities.rules.snapshot import cache_reads
-from deployments.access.subnet.orchestrator import SubnetOutcome
+from deployments.bids.services.shortlist import (
+    TooFewNodesClaimedError,
+    claim_least_busy_nodes,
+    is_large_site,
+)
 from deployments.engine.apply import apply_plans
 from deployments.engine.bidding import Bidder
 from deployments.engine.facts import BiddingState, DeploymentFacts, RoundPending, RoundWon
@@ -25,20 +29,16 @@ from deployments.engine.plan import CopyVolumes, Enqueue, RollBack, StartMove, S
 from deployments.engine.reconcile import STEPS_MAX, reconcile
 from deployments.engine.rules.phases import Phase
 from deployments.engine.rules.standby import count_missing_standbys
-from deployments.lifecycle.version.selectors import find_readable_ensemble
 from deployments.models import ARRAY_SERIES_PREFIX, LOCK_ORDER, Deployment
-from deployments.placement.bids.services.shortlist import (
-    TooFewNodesClaimedError,
-    claim_least_busy_nodes,
-    is_large_site,
-)
-from deployments.placement.queue.services.queue import has_queued_deployments
-from deployments.placement.quota.services import load_account_limits
-from deployments.placement.services.commit import lock_for_commits
+from deployments.networks.orchestrator import SubnetOutcome
+from deployments.placement.commit import lock_for_commits
+from deployments.queue.services.queue import has_queued_deployments
+from deployments.quotas.services import load_account_limits
 from deployments.rules import states
 from deployments.services.stop import ADVANCE_TASK
 from deployments.services.timeline import batch_timeline_events
-from deployments.storage.volume.homes import list_mounted_volume_names
+from deployments.versions.selectors import find_readable_ensemble
+from deployments.volumes.homes import list_mounted_volume_names
 from node.logger.rules.context import with_log_id
 from node.models import DOCUMENTS as NODE_DOCUMENTS
 from node.outside import OUTSIDE

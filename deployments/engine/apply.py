@@ -9,8 +9,21 @@ from typing import TypeGuard
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.statements import Statement
 from capabilities.statement_columns import build_reason_columns
-from deployments.access.open.publishing import transfer_publications
-from deployments.billing.cost.services.mirror import suspend_spans
+from deployments.addresses.publishing import transfer_publications
+from deployments.allocations.services.lifecycle import (
+    abandon_instances,
+    request_first_attempts,
+    request_instances_stop,
+    write_off_allocations,
+)
+from deployments.allocations.services.wakeups import wake_nodes
+from deployments.arrays.task_deployments import wake_array
+from deployments.backups.recovery import (
+    abandon_recovery,
+    adopt_restored_volumes,
+    start_recovery_restores,
+)
+from deployments.costs.services.mirror import suspend_spans
 from deployments.engine import instances
 from deployments.engine import plan as actions
 from deployments.engine.effects import derive_desired_state, makes_checkpoint_due, predict_facts_after
@@ -24,44 +37,31 @@ from deployments.engine.rules.wording import (
     find_lost_files_warning,
 )
 from deployments.engine.update import active_update
-from deployments.lifecycle.allocation.services.checkpoints import discard_results, request_checkpoints
-from deployments.lifecycle.allocation.services.lifecycle import (
-    abandon_instances,
-    request_first_attempts,
-    request_instances_stop,
-    write_off_allocations,
-)
-from deployments.lifecycle.allocation.services.wakeups import wake_nodes
-from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import LOCK_ORDER, Allocation, Deployment, Job, Part
 from deployments.models.allocation import PAUSED_INSTANCE
-from deployments.placement.queue.services import queue
+from deployments.queue.services import queue
 from deployments.remote.services.parts import push_desired_to_parts, release_part
+from deployments.results.checkpoints import discard_results, request_checkpoints
 from deployments.rules import states
 from deployments.rules.events import EventKind, News
 from deployments.rules.failures import Cause
 from deployments.rules.outcomes import derive_outcome
 from deployments.rules.states import Desired, Status
-from deployments.services.series import wake_array
-from deployments.services.sleep import mark_asleep
 from deployments.services.stop import ADVANCE_TASK, request_deployment_stop
 from deployments.services.succession import record_abandoned_succession, transfer_hook
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
+from deployments.sleep.marks import mark_asleep
 from deployments.statements.absences import ServicesWrittenOff, SiteCountsAsLost
 from deployments.statements.lists import split_reasons
 from deployments.statements.replacement import StartingBeside, StoppingPredecessor
 from deployments.statements.requests import InstanceReplacedBy, ReplacedByDeployment
 from deployments.statements.standbys import StandbyTakesOver
 from deployments.statements.status import CapacityReserved
-from deployments.storage.recovery.services import (
-    abandon_recovery,
-    adopt_restored_volumes,
-    start_recovery_restores,
-)
+from deployments.versions.selectors import load_version_ensemble
 from node.logger.rules.context import bind_log_ids
 from node.logger.rules.spans import add_span_event
-from node.machine.services.kept_containers import remove_kept_containers
-from node.machine.services.ledger import release_reservations
+from node.machines.services.kept_containers import remove_kept_containers
+from node.machines.services.ledger import release_reservations
 from node.wake import enqueue_on_commit
 
 logger = logging.getLogger(__name__)

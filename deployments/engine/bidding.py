@@ -8,8 +8,22 @@ from django.db import transaction
 from django.db.models import QuerySet
 
 from capabilities.rules.refusal import Refusal
-from deployments.billing.cost.rules.tariff import find_storage_price
-from deployments.billing.cost.services.budgets import USED_UP
+from deployments.allocations.services.kept_containers import TOO_LARGE
+from deployments.backups.recovery_notices import notify_blocked_recovery
+from deployments.bids.rules.request import (
+    CHECKPOINT,
+    OutdatedThere,
+    RequestedEnsemble,
+    to_ledger_resources,
+)
+from deployments.bids.services import bidding, rounds
+from deployments.bids.services.predecessors import (
+    OutdatedInstances,
+    account_for_own_instances,
+    list_pending_predecessors,
+)
+from deployments.costs.rules.tariff import find_storage_price
+from deployments.costs.services.budgets import USED_UP
 from deployments.engine import instances
 from deployments.engine.facts import (
     BiddingState,
@@ -24,43 +38,29 @@ from deployments.engine.plan import Commit, RequestBids, StepPlan
 from deployments.engine.rules.placement import choose_nodes_to_ask, has_queue_timed_out
 from deployments.engine.subjects import Instance, MachineFacts
 from deployments.engine.update import moves
-from deployments.lifecycle.allocation.services.kept_containers import TOO_LARGE
-from deployments.lifecycle.version.selectors import load_scaled_ensemble
+from deployments.ensemble.model import Ensemble
+from deployments.lending.own_work import GuestGpus, find_blocking_guest_gpus
+from deployments.lending.services import reclaim_gpus
 from deployments.models import Bid, BidRequest, Deployment
-from deployments.placement.bids.rules.request import (
-    CHECKPOINT,
-    OutdatedThere,
-    RequestedEnsemble,
-    to_ledger_resources,
-)
-from deployments.placement.bids.services import bidding, rounds
-from deployments.placement.bids.services.predecessors import (
-    OutdatedInstances,
-    account_for_own_instances,
-    list_pending_predecessors,
-)
-from deployments.placement.queue.services import queue
-from deployments.placement.services.choice import decide_round, to_priced_bids, to_remote_offer
-from deployments.placement.services.commit import commit_placement
-from deployments.remote.lending.own_work import GuestGpus, find_blocking_guest_gpus
-from deployments.remote.lending.services import reclaim_gpus
+from deployments.placement.choice import decide_round, to_priced_bids, to_remote_offer
+from deployments.placement.commit import commit_placement
+from deployments.queue.services import queue
 from deployments.remote.services.parts import open_remote_parts
+from deployments.results.capacity import find_full_store_reason
 from deployments.rules.events import EventKind
 from deployments.rules.failures import PLACE_LOST
 from deployments.rules.machines import add_overall_reasons
 from deployments.rules.reasons import ReasonLine, build_reason_line, sort_reasons
 from deployments.rules.versions import DesiredAllocation, narrow_ensemble_nodes
-from deployments.services.sleep import mark_awake
 from deployments.services.timeline import record_timeline_event
-from deployments.spec.ensemble.model import Ensemble
-from deployments.storage.recovery.notices import notify_blocked_recovery
-from deployments.storage.results.capacity import find_full_store_reason
-from deployments.storage.volume.homes import build_deployment_bid_request
+from deployments.sleep.marks import mark_awake
 from deployments.submission import gate
-from node.machine.rules.hardware import UsageDocument
-from node.machine.rules.resources import Resources, sum_resource_amounts
-from node.machine.rules.succession import compute_resource_excess
-from node.machine.services.ledger import NOBODY_AHEAD, QueueAhead
+from deployments.versions.selectors import load_scaled_ensemble
+from deployments.volumes.homes import build_deployment_bid_request
+from node.machines.rules.hardware import UsageDocument
+from node.machines.rules.resources import Resources, sum_resource_amounts
+from node.machines.rules.succession import compute_resource_excess
+from node.machines.services.ledger import NOBODY_AHEAD, QueueAhead
 from node.models import Node, Peer
 from node.peers.selectors.machines import map_peer_signing_keys
 from node.peers.selectors.names import get_site_name

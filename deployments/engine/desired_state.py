@@ -17,26 +17,27 @@ from capabilities.rules.legacy_text import was_stopped_by_pause
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.statement_columns import build_reason_columns
-from deployments.access.open.publishing import reclaim_publications
+from deployments.addresses.publishing import reclaim_publications
+from deployments.allocations.services.wakeups import wake_nodes
+from deployments.arrays.task_deployments import require_not_array_task
+from deployments.bids.services.predecessors import list_pending_predecessors
+from deployments.chains.restarts import renew_deployment_waits
+from deployments.chains.visibility import hide_predecessors_in_refusals
+from deployments.chains.waits import build_waiting_reason, unmount_results
 from deployments.engine import instances
 from deployments.engine.advance import advance_without_bids
-from deployments.lifecycle.allocation.services.checkpoints import discard_results_for_start
-from deployments.lifecycle.allocation.services.wakeups import wake_nodes
-from deployments.lifecycle.chain.restarts import renew_deployment_waits
-from deployments.lifecycle.chain.visibility import hide_predecessors_in_refusals
-from deployments.lifecycle.chain.waits import build_waiting_reason, unmount_results
-from deployments.lifecycle.version.selectors import load_version_ensemble
+from deployments.ensemble.graph import list_intermediate_tasks
+from deployments.ensemble.groups import include_group_replicas
+from deployments.ensemble.model import AllocationType
 from deployments.models import Allocation, Deployment
 from deployments.models.allocation import build_desired_reason_columns
-from deployments.placement.bids.services.predecessors import list_pending_predecessors
-from deployments.placement.queue.services.queue import require_queue_capacity
+from deployments.queue.services.queue import require_queue_capacity
+from deployments.results.arrival import require_arrived_results, require_no_held_results
+from deployments.results.checkpoints import discard_results_for_start
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.rules.references import NameOwners
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
-from deployments.services.series import require_not_array_task
-from deployments.services.shells import require_closed_shells
-from deployments.services.sleep import mark_awake
 from deployments.services.succession import (
     list_same_name_deployments,
     lock_predecessors,
@@ -44,9 +45,8 @@ from deployments.services.succession import (
 )
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
 from deployments.services.unconfirmed_ends import list_unreached_hosts
-from deployments.spec.ensemble.graph import list_intermediate_tasks
-from deployments.spec.ensemble.groups import include_group_replicas
-from deployments.spec.ensemble.model import AllocationType
+from deployments.shells.job_start import require_closed_shells
+from deployments.sleep.marks import mark_awake
 from deployments.statements.requests import (
     AskedForBy,
     DeploymentShutDown,
@@ -58,11 +58,11 @@ from deployments.statements.requests import (
     ServiceStopRequested,
     StartedBy,
 )
-from deployments.storage.results.arrival import require_arrived_results, require_no_held_results
-from deployments.storage.volume.descriptions import describe_volumes
-from deployments.storage.volume.services import require_single_writer
 from deployments.submission import gate
 from deployments.submission.services import require_deployable, resolve_deadline_s
+from deployments.versions.selectors import load_version_ensemble
+from deployments.volumes.descriptions import describe_volumes
+from deployments.volumes.services import require_single_writer
 from node.pages.rules.states import get_state_label
 
 Status = Allocation.Status

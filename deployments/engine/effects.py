@@ -5,6 +5,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 
 from capabilities.config.numbers import NUMBERS
+from deployments.backups.rules import RecoveryStage
 from deployments.engine import plan
 from deployments.engine.facts import DeploymentFacts, RoundFailed, RoundPending
 from deployments.engine.subjects import Instance, MoveFacts, PartFacts, UpdateFacts
@@ -18,7 +19,6 @@ from deployments.rules.states import (
     TransferState,
     derive_write_off_status,
 )
-from deployments.storage.recovery.rules import RecoveryStage
 
 
 def predict_facts_after(facts: DeploymentFacts, action: plan.Action, now: datetime) -> DeploymentFacts:

@@ -10,6 +10,8 @@ from functools import cached_property
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.statements import Statement
+from deployments.allocations.rules.health import NonBlockingAllocations
+from deployments.backups.rules import Recovery
 from deployments.engine.rules.phases import DISPATCHED, Phase
 from deployments.engine.subjects import (
     Instance,
@@ -20,7 +22,8 @@ from deployments.engine.subjects import (
     Predecessor,
     UpdateFacts,
 )
-from deployments.lifecycle.allocation.rules.health import NonBlockingAllocations
+from deployments.ensemble.groups import collect_replica_groups
+from deployments.ensemble.model import AllocationType, UpdateSpec
 from deployments.remote.rules.offline import Absence
 from deployments.rules.failures import Cause
 from deployments.rules.limit_hints import NO_SERIES, Series
@@ -35,10 +38,7 @@ from deployments.rules.states import (
     UpdateState,
 )
 from deployments.rules.versions import DesiredAllocation, choose_canaries
-from deployments.spec.ensemble.groups import collect_replica_groups
-from deployments.spec.ensemble.model import AllocationType, UpdateSpec
-from deployments.storage.recovery.rules import Recovery
-from node.machine.rules.resources import Resources
+from node.machines.rules.resources import Resources
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,9 +6,9 @@ from uuid import UUID
 from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
-from deployments.placement.queue.services import queue
-from node.machine.services.drain import mark_drained_if_empty
-from node.machine.services.hardware import usage_of
+from deployments.queue.services import queue
+from node.machines.services.drain import mark_drained_if_empty
+from node.machines.services.hardware import usage_of
 from node.models import Node
 from node.wake import enqueue_on_commit
 

@@ -10,35 +10,35 @@ from django.db.models import QuerySet
 
 from capabilities.rules.snapshot import read_once
 from capabilities.rules.statements import Statement
-from deployments.lifecycle.allocation.rules.recovery import list_network_sharers
-from deployments.lifecycle.allocation.services.checkpoints import (
+from deployments.allocations.rules.recovery import list_network_sharers
+from deployments.allocations.services.kept_containers import require_kept_files_fit
+from deployments.allocations.services.lifecycle import request_instances_stop
+from deployments.allocations.services.recovery import request_attempt_restart, schedule_next_attempt
+from deployments.allocations.services.wakeups import wake_nodes
+from deployments.ensemble.parts import add_default_environment
+from deployments.models import STOPPING, Allocation, Deployment
+from deployments.models.allocation import build_desired_reason_columns
+from deployments.networks.names import schedule_layout_update
+from deployments.placement.commit import recommit_instances
+from deployments.remote.services.parts import (
+    build_address_environment,
+    push_desired_to_parts,
+)
+from deployments.results.checkpoints import (
     NOT_DUE,
     fall_back_to_whole_version,
     inherit_results,
     require_complete_results,
 )
-from deployments.lifecycle.allocation.services.kept_containers import require_kept_files_fit
-from deployments.lifecycle.allocation.services.lifecycle import request_instances_stop
-from deployments.lifecycle.allocation.services.names import schedule_layout_update
-from deployments.lifecycle.allocation.services.recovery import request_attempt_restart, schedule_next_attempt
-from deployments.lifecycle.allocation.services.wakeups import wake_nodes
-from deployments.lifecycle.version.selectors import (
+from deployments.rules.states import ALLOCATION_TERMINAL, Desired
+from deployments.statements.pauses import MachineBidsAgain
+from deployments.versions.selectors import (
     load_scaled_ensemble,
     load_version_allocations,
     load_version_ensemble,
 )
-from deployments.models import STOPPING, Allocation, Deployment
-from deployments.models.allocation import build_desired_reason_columns
-from deployments.placement.services.commit import recommit_instances
-from deployments.remote.services.parts import (
-    build_address_environment,
-    push_desired_to_parts,
-)
-from deployments.rules.states import ALLOCATION_TERMINAL, Desired
-from deployments.spec.ensemble.parts import add_default_environment
-from deployments.statements.pauses import MachineBidsAgain
-from deployments.storage.volume.homes import record_volumes_left_behind
-from node.machine.services.ledger import clear_reservation_expiry
+from deployments.volumes.homes import record_volumes_left_behind
+from node.machines.services.ledger import clear_reservation_expiry
 from node.models import Node
 
 Status = Allocation.Status

@@ -2,13 +2,13 @@
 
 from datetime import datetime
 
-from deployments.access.subnet.orchestrator import SubnetOutcome, reconcile_subnet
-from deployments.access.subnet.provider import accept_network_plan
 from deployments.engine.facts import DeploymentFacts
-from deployments.lifecycle.version.selectors import find_readable_ensemble
 from deployments.models import Deployment
+from deployments.networks.orchestrator import SubnetOutcome, reconcile_subnet
+from deployments.networks.provider import accept_network_plan
 from deployments.remote.services.parts import resend_parts
 from deployments.rules.states import Desired
+from deployments.versions.selectors import find_readable_ensemble
 
 
 def sync_private_network(deployment: Deployment, facts: DeploymentFacts, now: datetime) -> SubnetOutcome:

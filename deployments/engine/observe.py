@@ -18,25 +18,22 @@ from capabilities.rules.statements import Statement
 from capabilities.selectors import get_site_context
 from capabilities.statement_columns import load_reason
 from deployments import models
+from deployments.allocations.rules.health import UNREADY, NonBlockingAllocations
+from deployments.allocations.rules.start_faults import START_CAUSES, START_MACHINES_MAX
+from deployments.allocations.services.health import load_non_blocking_allocations
+from deployments.allocations.services.uptime import find_worst_problem
+from deployments.backups.recovery_progress import load_recoveries
+from deployments.backups.recovery_selectors import is_node_gone
+from deployments.bids.services.failed_starts import list_failed_starts
+from deployments.bids.services.largest_offer import load_largest_offer
 from deployments.engine.facts import BiddingState, DeploymentFacts, DeploymentProblem, RoundOpen
 from deployments.engine.rules import restores
 from deployments.engine.subjects import Instance, JobFacts, MachineFacts, PartFacts, Predecessor
 from deployments.engine.update.active_update import find_last_move_time, load_update_facts
-from deployments.lifecycle.allocation.rules.health import UNREADY, NonBlockingAllocations
-from deployments.lifecycle.allocation.rules.start_faults import START_CAUSES, START_MACHINES_MAX
-from deployments.lifecycle.allocation.services.health import load_non_blocking_allocations
-from deployments.lifecycle.allocation.services.uptime import find_worst_problem
-from deployments.lifecycle.nodes.selectors import find_offline_sleeper
-from deployments.lifecycle.version.selectors import (
-    load_scaled_allocations,
-    load_sleep_timeout_s,
-    load_version_allocations,
-)
+from deployments.lending.pauses import find_evicting_pauses
+from deployments.machines.selectors import find_offline_sleeper
 from deployments.models import EXPECTED_TO_RUN, Deployment
-from deployments.placement.bids.services.failed_starts import list_failed_starts
-from deployments.placement.bids.services.largest_offer import load_largest_offer
-from deployments.placement.queue.services.queue import explain_lost_permission
-from deployments.remote.lending.pauses import find_evicting_pauses
+from deployments.queue.services.queue import explain_lost_permission
 from deployments.remote.rules.leases import LOST_TIMEOUT
 from deployments.remote.rules.offline import explain_wait, find_pause_reason
 from deployments.remote.rules.parts import parse_refusal_reasons
@@ -65,12 +62,15 @@ from deployments.services.deadlines import explain_stall_after_restart, list_wor
 from deployments.services.timeline import load_last_start_time
 from deployments.statements.absences import SiteAgreementEnded, SiteSilentTooLong
 from deployments.statements.launch import UnreadableFile
-from deployments.storage.recovery.progress import load_recoveries
-from deployments.storage.recovery.selectors import is_node_gone
-from node.capability.rules.preferences import GUEST_HOURS, is_guest, is_within_hours
+from deployments.versions.selectors import (
+    load_scaled_allocations,
+    load_sleep_timeout_s,
+    load_version_allocations,
+)
 from node.hosts.selectors import get_leader_node
 from node.models import Node
 from node.peers.selectors.names import SiteNames
+from node.profile.rules.preferences import GUEST_HOURS, is_guest, is_within_hours
 from node.workers.downtime import measure_downtime_s
 from node.workers.selectors import find_listening_start
 

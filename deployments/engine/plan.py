@@ -5,12 +5,12 @@ from dataclasses import dataclass
 from typing import ClassVar
 
 from capabilities.rules.statements import Statement
+from deployments.backups.rules import Recovery
 from deployments.engine.facts import DeploymentFacts
 from deployments.engine.subjects import Instance, MachineFacts
 from deployments.rules.failures import Cause
 from deployments.rules.reasons import ReasonLine
 from deployments.rules.states import Interruption, UpdateState
-from deployments.storage.recovery.rules import Recovery
 
 
 @dataclass(frozen=True, slots=True)

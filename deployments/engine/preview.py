@@ -14,11 +14,11 @@ from deployments.engine.observe import load_deployment_facts, load_predecessor_f
 from deployments.engine.plan import Action
 from deployments.engine.reconcile import reconcile
 from deployments.engine.subjects import PartFacts
+from deployments.ensemble.graph import compute_start_levels
 from deployments.messages import NextStep, PlannedAction
 from deployments.models import Deployment
-from deployments.placement.plan.services import TrialRound
+from deployments.placement.plan import TrialRound
 from deployments.rules.versions import build_desired_allocations
-from deployments.spec.ensemble.graph import compute_start_levels
 from node.peers.selectors.names import SiteNames
 
 

@@ -8,12 +8,13 @@ from django.db.models import F, QuerySet
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from deployments.access.subnet.provider import accept_network_plan
+from deployments.allocations.services.lifecycle import request_instances_stop
 from deployments.engine import admission, instances
 from deployments.engine.advance import advance_without_bids, lock_deployment
-from deployments.lifecycle.allocation.services.lifecycle import request_instances_stop
+from deployments.ensemble.parse import parse_ensemble_document
 from deployments.models import Allocation, Deployment, Job
-from deployments.placement.services.commit import extend_commits, lock_for_commits
+from deployments.networks.provider import accept_network_plan
+from deployments.placement.commit import extend_commits, lock_for_commits
 from deployments.remote.messages import (
     PartHeader,
     PartRequest,
@@ -32,7 +33,6 @@ from deployments.rules.pins import dump_pins
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
 from deployments.services.stop import request_deployment_stop
 from deployments.services.timeline import record_timeline_event
-from deployments.spec.ensemble.parse import parse_ensemble_document
 from deployments.statements.launch import RestartRefused
 from deployments.statements.requests import AskedForBy, EndedByManagingSite
 

@@ -6,8 +6,9 @@ from datetime import datetime, timedelta
 from uuid import UUID
 
 from capabilities.rules.statements import PlainText, Statement
+from deployments.allocations.rules.health import is_ready_for_dependents
 from deployments.engine.rules.phases import ACTIVE, LIVE, NEW, RETIRED, Phase, derive_phase
-from deployments.lifecycle.allocation.rules.health import is_ready_for_dependents
+from deployments.ensemble.model import HEALTHY, STARTED
 from deployments.rules.progress import ProgressKind
 from deployments.rules.reasons import ReasonLine
 from deployments.rules.states import (
@@ -25,7 +26,6 @@ from deployments.rules.states import (
     is_paused,
 )
 from deployments.rules.versions import DesiredAllocation
-from deployments.spec.ensemble.model import HEALTHY, STARTED
 from deployments.statements.failures import EndCause, build_end_cause
 
 

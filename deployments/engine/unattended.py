@@ -11,7 +11,7 @@ from deployments.engine import admission
 from deployments.engine.advance import advance_without_bids, lock_deployment
 from deployments.models import Allocation
 from deployments.models.allocation import AWAITS_RESUME
-from deployments.placement.services.commit import lock_for_commits
+from deployments.placement.commit import lock_for_commits
 from deployments.remote.services.bids import require_would_bid
 from deployments.rules.failures import Cause
 from deployments.rules.states import ALLOCATION_TERMINAL, UPDATING, Desired

@@ -6,29 +6,29 @@ from datetime import datetime
 
 from django.db import transaction
 
+from deployments.bids.services.predecessors import OutdatedInstances
+from deployments.consent.rules import Stranger
+from deployments.consent.selectors import resolve_deployment_sites
 from deployments.engine.bidding import build_round_request, compute_instance_change, pin_to_machines
 from deployments.engine.effects import predict_facts_after
 from deployments.engine.facts import DeploymentFacts
 from deployments.engine.observe import load_deployment_facts
 from deployments.engine.rules import placement, retirement
 from deployments.engine.subjects import UpdateFacts
+from deployments.ensemble.model import Ensemble
 from deployments.models import Deployment
-from deployments.placement.bids.services.predecessors import OutdatedInstances
-from deployments.placement.consent.rules import Stranger
-from deployments.placement.consent.selectors import resolve_deployment_sites
-from deployments.placement.plan.services import (
+from deployments.placement.choice import PricedBid
+from deployments.placement.neighbours import Neighbours, PlacedInstance
+from deployments.placement.plan import (
     choose_winning_bids,
     collect_preview_bids,
     list_sites_needing_consent,
     partition_allowed_bids,
 )
-from deployments.placement.services.choice import PricedBid
-from deployments.placement.services.neighbours import Neighbours, PlacedInstance
 from deployments.rules.reasons import ReasonLine
 from deployments.rules.versions import build_desired_allocations
-from deployments.spec.ensemble.model import Ensemble
-from node.machine.rules.hardware import UsageDocument
-from node.machine.services.ledger import NOBODY_AHEAD
+from node.machines.rules.hardware import UsageDocument
+from node.machines.services.ledger import NOBODY_AHEAD
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,6 +1,6 @@
 """A publication names its deployment and its publisher."""
 
-import deployments.access.sharing.rules
+import deployments.sharing.rules
 import django.db.models.deletion
 from django.db import migrations, models
 
@@ -26,11 +26,11 @@ class Migration(migrations.Migration):
         migrations.AlterField(
             model_name='deployment',
             name='team_level',
-            field=models.CharField(choices=[('see', 'see it: state, log and figures'), ('use', 'use it: also open its pages, a terminal and its files'), ('manage', 'manage it: also restart, stop, start, publish and delete it')], default=deployments.access.sharing.rules.Level['MANAGE'], help_text='The most that members of the team may do.', max_length=6),
+            field=models.CharField(choices=[('see', 'see it: state, log and figures'), ('use', 'use it: also open its pages, a terminal and its files'), ('manage', 'manage it: also restart, stop, start, publish and delete it')], default=deployments.sharing.rules.Level['MANAGE'], help_text='The most that members of the team may do.', max_length=6),
         ),
         migrations.AlterField(
             model_name='sharing',
             name='level',
-            field=models.CharField(choices=[('see', 'see it: state, log and figures'), ('use', 'use it: also open its pages, a terminal and its files'), ('manage', 'manage it: also restart, stop, start, publish and delete it')], default=deployments.access.sharing.rules.Level['SEE'], max_length=6),
+            field=models.CharField(choices=[('see', 'see it: state, log and figures'), ('use', 'use it: also open its pages, a terminal and its files'), ('manage', 'manage it: also restart, stop, start, publish and delete it')], default=deployments.sharing.rules.Level['SEE'], max_length=6),
         ),
     ]

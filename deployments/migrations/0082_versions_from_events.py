@@ -1,4 +1,4 @@
-"""Gives the results that only the timeline knew a row. `workers.storage.results.conversion` adds their files."""
+"""Gives the results that only the timeline knew a row. `workers.results.conversion` adds their files."""
 
 from typing import Any
 

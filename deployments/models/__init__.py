@@ -16,6 +16,7 @@ from deployments.models.chain import Wait
 from deployments.models.clients import SubnetClient
 from deployments.models.consent import AcceptedSite, LendingPause, OwnMachinesRule
 from deployments.models.cost import Budget, Charge, Contract, PriceLimit, Statement
+from deployments.models.dataset import Dataset, DatasetCopy, DatasetVersion
 from deployments.models.deployment import (
     ARRAY_SERIES_PREFIX,
     ASLEEP,
@@ -30,18 +31,17 @@ from deployments.models.deployment import (
     DeploymentEvent,
 )
 from deployments.models.exec import ExecSession, SshLogin
+from deployments.models.metrics_summary import MetricsSummary
 from deployments.models.open import Access, ServiceToken, Visit, WebAddress
 from deployments.models.queue import QueueGroup, Schedule, ScheduleRun
 from deployments.models.quota import Quota
 from deployments.models.remote import Job, Part
+from deployments.models.results_version import ResultsVersion
+from deployments.models.secret import AllocationSecrets, Secret
 from deployments.models.sharing import Sharing
 from deployments.models.shell import JobShell
-from deployments.models.storage.dataset import Dataset, DatasetCopy, DatasetVersion
-from deployments.models.storage.metrics_summary import MetricsSummary
-from deployments.models.storage.results_version import ResultsVersion
-from deployments.models.storage.secret import AllocationSecrets, Secret
-from deployments.models.storage.transfer import Transfer, VolumeBackup
 from deployments.models.subnet import Router, Subnet
+from deployments.models.transfer import Transfer, VolumeBackup
 from deployments.models.usage import Sleep, TrafficHour, UsageHour
 from deployments.models.version import Hook, HookCall, Update, Version
 from deployments.models.vm import VmImage

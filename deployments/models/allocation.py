@@ -13,7 +13,10 @@ from capabilities.choice_field import OpenChoiceField
 from capabilities.models import Identity
 from capabilities.rules.statements import JsonValue, Statement
 from capabilities.statement_columns import build_reason_columns, load_reason
-from deployments.lifecycle.rights.rules import ContainerRights
+from deployments.allowances.rules.rights import ContainerRights
+from deployments.ensemble.fields.allocations import AllocationType
+from deployments.ensemble.model import AllocationSpec
+from deployments.ensemble.workload.model import Workload
 from deployments.rules import states
 from deployments.rules.failures import (
     STOPPED_BY_OTHERS,
@@ -25,14 +28,11 @@ from deployments.rules.failures import (
 from deployments.rules.ports import PortBinding
 from deployments.rules.progress import ProgressKind
 from deployments.rules.states import ALLOCATION_TERMINAL, UNWANTED, Desired
-from deployments.spec.ensemble.fields.allocations import AllocationType
-from deployments.spec.ensemble.model import AllocationSpec
-from deployments.spec.ensemble.workload.model import Workload
-from node.machine.rules.executors import ExecutorAbilities, get_abilities
-from node.machine.rules.instances import to_instance_id, to_public_allocation_id
-from node.machine.rules.resources import Resources
+from node.machines.rules.executors import ExecutorAbilities, get_abilities
+from node.machines.rules.instances import to_instance_id, to_public_allocation_id
+from node.machines.rules.resources import Resources
 from node.models import Node
-from node.volume.person_keys import build_keeper_id
+from node.volumes.person_keys import build_keeper_id
 
 # The running attempt must stop, either permanently or for a restart.
 STOPPING = Q(desired__in=sorted(UNWANTED)) | Q(desired_attempt__gt=F("attempt"))

@@ -4,7 +4,7 @@ from datetime import datetime
 
 from django.db import models
 
-from deployments.statements.waits import Predecessor
+from deployments.chains.statements import Predecessor
 
 
 class Wait(models.Model):

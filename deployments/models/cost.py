@@ -11,10 +11,10 @@ from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
-from deployments.billing.cost.rules.amounts import ChargeKind
-from deployments.billing.cost.rules.contract import SignedContract, shorten_contract_did
-from deployments.billing.cost.rules.spans import OPEN, Span, SpanEnd, from_epoch_second
-from deployments.billing.cost.rules.statement import SignedStatement, StatementState
+from deployments.costs.rules.amounts import ChargeKind
+from deployments.costs.rules.contract import SignedContract, shorten_contract_did
+from deployments.costs.rules.spans import OPEN, Span, SpanEnd, from_epoch_second
+from deployments.costs.rules.statement import SignedStatement, StatementState
 
 
 class PriceLimit(Recorded):

@@ -25,7 +25,7 @@ from node.logger.rules.spans import carried
 from node.logger.rules.traceparent import TRACEPARENT_LENGTH
 from node.models import Node
 from node.pages.rules.states import derive_display_state
-from node.volume.person_keys import KEY_LENGTH
+from node.volumes.person_keys import KEY_LENGTH
 
 # Large columns that deployment lists do not show, and therefore defer.
 LIST_DEFERRED_FIELDS = ("reasons",)

@@ -6,7 +6,7 @@ from django.db import models
 from django.utils import timezone
 
 from capabilities.models import Identity
-from deployments.access.exec.rules import SSH_MARKER_PREFIX
+from deployments.exec.rules import SSH_MARKER_PREFIX
 
 
 class ExecSession(models.Model):

@@ -3,8 +3,8 @@
 from django.db import models
 from django.utils import timezone
 
-from deployments.access.subnet.rules.parties import Outage, PlannerState
-from deployments.access.subnet.rules.wire import NetworkPlan, Report
+from deployments.networks.rules.parties import Outage, PlannerState
+from deployments.networks.rules.wire import NetworkPlan, Report
 from node.models import Node
 
 

@@ -1,1 +1,1 @@
-"""Metrics and traces of deployments, and the facts on a job's Overview."""
+"""The site's Prometheus metrics and traces of deployments."""

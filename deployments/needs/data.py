@@ -7,32 +7,32 @@ from functools import partial
 from django.db.models import Sum
 
 from capabilities.rules.snapshot import read_once
-from deployments.lifecycle.allocation.services.kept_containers import list_kept_containers
-from deployments.lifecycle.chain.selectors import ChainedWork, find_chained_work, list_open_waits
-from deployments.lifecycle.chain.waits import has_ended, require_satisfiable_wait
-from deployments.lifecycle.version.pending_work import PlannedWork
-from deployments.lifecycle.version.selectors import load_version_ensemble
+from deployments.allocations.services.kept_containers import list_kept_containers
+from deployments.arrays.task_deployments import build_array_task_filter
+from deployments.chains.selectors import ChainedWork, find_chained_work, list_open_waits
+from deployments.chains.waits import has_ended, require_satisfiable_wait
+from deployments.datasets.selectors import pin_dataset_versions, require_mountable_datasets
+from deployments.ensemble.model import AllocationType, Ensemble
+from deployments.ensemble.secrets import list_ensemble_secrets
+from deployments.images.services import resolve_disk_images
 from deployments.models import ARRAY_SERIES_PREFIX, Allocation, Array, Deployment, Schedule, Transfer, Wait
 from deployments.needs.watch import Need, NeedCheck, for_pending_work, for_stopped_work
-from deployments.operations.run.rules import RUN_OF, collect_dependency_conditions, get_one_off_service
-from deployments.operations.schedule.checks import build_run_submission
-from deployments.operations.schedule.messages import OneOff
-from deployments.rules.references import NameOwners
-from deployments.rules.states import TRANSFER_OPEN, Desired
-from deployments.services.series import build_array_task_filter
-from deployments.spec.ensemble.model import AllocationType, Ensemble
-from deployments.spec.ensemble.secrets import list_ensemble_secrets
-from deployments.storage.dataset.selectors import pin_dataset_versions, require_mountable_datasets
-from deployments.storage.image.services import resolve_disk_images
-from deployments.storage.results.retention import (
+from deployments.one_offs.rules import RUN_OF, collect_dependency_conditions, get_one_off_service
+from deployments.results.retention import (
     build_only_copy_filter,
     format_unfetched_results,
     list_unfetched_versions,
 )
-from deployments.storage.secret.services import add_registry_logins, list_missing_secrets
-from deployments.storage.volume.homes import VolumeHomes, format_volume_label, locate_volume_homes
-from node.backup.selectors import find_backup_repository
-from node.machine.services.kept_containers import list_counted_kept_containers
+from deployments.rules.references import NameOwners
+from deployments.rules.states import TRANSFER_OPEN, Desired
+from deployments.schedules.checks import build_run_submission
+from deployments.schedules.messages import OneOff
+from deployments.secrets.services import add_registry_logins, list_missing_secrets
+from deployments.versions.pending_work import PlannedWork
+from deployments.versions.selectors import load_version_ensemble
+from deployments.volumes.homes import VolumeHomes, format_volume_label, locate_volume_homes
+from node.backups.selectors import find_backup_repository
+from node.machines.services.kept_containers import list_counted_kept_containers
 from node.models import Volume
 
 

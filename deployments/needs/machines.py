@@ -5,24 +5,24 @@ from dataclasses import dataclass
 from functools import partial
 
 from capabilities.rules.snapshot import read_once
-from deployments.lifecycle.version.pending_work import PlannedWork
+from deployments.allowances.rules.confinement import list_missing_allowances
+from deployments.bids.rules.request import RequestedEnsemble
+from deployments.bids.services.bidding import list_location_mismatches
+from deployments.bids.services.preferences import OwnerPreferences
+from deployments.bids.services.rounds import select_sites_for_bids
+from deployments.consent.rules import Machines
+from deployments.consent.selectors import resolve_allowed_sites
+from deployments.ensemble.document import serialize_ensemble
 from deployments.models import Deployment
 from deployments.needs.data import find_volume_homes, resolve_datasets
 from deployments.needs.watch import NeedCheck, for_pending_work
-from deployments.placement.bids.rules.request import RequestedEnsemble
-from deployments.placement.bids.services.bidding import list_location_mismatches
-from deployments.placement.bids.services.preferences import OwnerPreferences
-from deployments.placement.bids.services.rounds import select_sites_for_bids
-from deployments.placement.consent.rules import Machines
-from deployments.placement.consent.selectors import resolve_allowed_sites
-from deployments.rules.confinement import list_missing_allowances
 from deployments.rules.demand import Demand
 from deployments.rules.states import Desired
 from deployments.rules.versions import extract_allocations
-from deployments.spec.ensemble.document import serialize_ensemble
-from node.allowance.services import load_allowance_names
-from node.machine.rules.ledger import LedgerView, build_empty_ledger_view, list_capacity_gaps
-from node.machine.services.ledger import ledger
+from deployments.versions.pending_work import PlannedWork
+from node.allowances.services import load_allowance_names
+from node.machines.rules.ledger import LedgerView, build_empty_ledger_view, list_capacity_gaps
+from node.machines.services.ledger import ledger
 from node.models import Node, Peer
 from node.peers.selectors.names import get_site_name
 

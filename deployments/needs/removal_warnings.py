@@ -3,10 +3,10 @@
 from django.db import transaction
 
 from capabilities.selectors import get_site_identity
-from deployments.lifecycle.version.pending_work import list_pending_work
 from deployments.needs.commands import MACHINE
 from deployments.needs.data import find_container_needs
 from deployments.needs.watch import describe_work, start_needs_watch
+from deployments.versions.pending_work import list_pending_work
 from node.models import Node, Onboarding
 
 

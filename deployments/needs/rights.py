@@ -8,19 +8,19 @@ from django.utils import timezone
 
 from capabilities.models import Identity, Team
 from capabilities.rules.snapshot import read_once
-from deployments.access.sharing.teams import START, require_owner_permission
-from deployments.lifecycle.version.pending_work import PlannedWork
+from deployments.bids.services.bidding import compute_demand
+from deployments.consent.rules import Machines
+from deployments.costs.services.prices import sum_hourly_price
+from deployments.ensemble.replica_expansion import apply_replica_counts
 from deployments.models import Contract, Deployment, Schedule
 from deployments.needs.data import resolve_datasets
 from deployments.needs.watch import NeedCheck, for_pending_work
-from deployments.operations.schedule.checks import NEW, RUN, require_agreed_price
-from deployments.placement.bids.services.bidding import compute_demand
-from deployments.placement.consent.rules import Machines
-from deployments.placement.price.services import sum_hourly_price
-from deployments.placement.quota.services import list_quota_violations, require_within_limits
-from deployments.spec.ensemble.replica_expansion import apply_replica_counts
+from deployments.quotas.services import list_quota_violations, require_within_limits
+from deployments.schedules.checks import NEW, RUN, require_agreed_price
+from deployments.sharing.teams import START, require_owner_permission
 from deployments.submission import gate
-from node.capability.rules.money import HourlyTotal, Money
+from deployments.versions.pending_work import PlannedWork
+from node.profile.rules.money import HourlyTotal, Money
 from node.selectors import host_node
 
 

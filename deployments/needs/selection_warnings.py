@@ -6,7 +6,7 @@ from django.db import transaction
 from django.db.models.functions import Coalesce
 
 from capabilities.models import Identity
-from deployments.lifecycle.chain.selectors import list_open_waits
+from deployments.chains.selectors import list_open_waits
 from deployments.models import Array, Deployment
 from deployments.needs.commands import OTHER_WORK
 from deployments.needs.watch import Need, start_needs_watch

@@ -9,9 +9,9 @@ from typing import Final
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.snapshot import cache_reads
-from deployments.lifecycle.version.pending_work import PlannedWork, list_pending_work, list_stopped_work
 from deployments.models import Array, Deployment, Schedule
-from deployments.needs.secret_users import classify_consumer, filter_visible_consumers
+from deployments.secrets.users import classify_consumer, filter_visible_consumers
+from deployments.versions.pending_work import PlannedWork, list_pending_work, list_stopped_work
 from node.actors.impact import Recheck
 
 WatchedWork = Deployment | Schedule | Array

@@ -11,28 +11,17 @@ from django.db.models.fields.json import KT
 from django.utils import timezone
 
 from capabilities.models import Identity
-from deployments.access.open.probes import PROBES
-from deployments.access.open.routes import resolve_service_name
-from deployments.entry.manifest import build_deployment_manifest
-from deployments.lifecycle.allocation.empty_starts import filter_jobs_starting_empty, list_jobs_starting_empty
-from deployments.lifecycle.allocation.lost_disks import loses_disks_on_stop
-from deployments.lifecycle.allocation.rules.health import is_ready_for_dependents
-from deployments.lifecycle.chain.visibility import reveal_predecessors
-from deployments.lifecycle.version.selectors import (
-    find_readable_ensemble,
-    load_sleep_timeout_s,
-    load_version_allocations,
-)
+from deployments.addresses.probes import PROBES
+from deployments.addresses.routes import resolve_service_name
+from deployments.allocations.rules.health import is_ready_for_dependents
+from deployments.chains.visibility import reveal_predecessors
+from deployments.costs.services.prices import sum_hourly_price
+from deployments.ensemble.problems import Problem
+from deployments.formats.manifest import Manifest
+from deployments.jobs.rules.timeline_text import describe_job_events
+from deployments.manifest import build_deployment_manifest
 from deployments.models import Allocation, Bid, Deployment, DeploymentEvent, Update
-from deployments.pages.change.progress import (
-    MoveProgress,
-    UpdateProgress,
-    find_move_progress,
-    find_update_progress,
-)
-from deployments.pages.rules.job_timeline import describe_job_events
 from deployments.pages.rules.progress import LaunchStep, TimelineLine, build_launch_steps, build_timeline
-from deployments.pages.rules.repetitions import drop_repeated_events
 from deployments.pages.sites import (
     BidRoundPage,
     CommittedResources,
@@ -45,24 +34,35 @@ from deployments.pages.sites import (
     list_part_lines,
     load_bid_round_page,
 )
-from deployments.placement.price.services import sum_hourly_price
-from deployments.placement.queue.services.queue import QueuePosition, compute_queue_positions
+from deployments.queue.services.queue import QueuePosition, compute_queue_positions
+from deployments.results.copies import find_offline_results
+from deployments.results.empty_starts import filter_jobs_starting_empty, list_jobs_starting_empty
+from deployments.results.retention import describe_unfetched_results
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.rules.failures import may_fail_for_rights
+from deployments.rules.repetitions import drop_repeated_events
+from deployments.secrets.reveal import GeneratedSecretRow, GeneratedSecrets
 from deployments.selectors import list_placement_warnings
-from deployments.spec.ensemble.problems import Problem
-from deployments.spec.formats.manifest import Manifest
 from deployments.statements.failures import EndedWithAgreement, ServiceFailed, StoppedByLender
 from deployments.statements.lists import split_reasons
-from deployments.storage.results.copies import find_offline_results
-from deployments.storage.results.retention import describe_unfetched_results
-from deployments.storage.secret.reveal import GeneratedSecretRow, GeneratedSecrets
-from node.capability.rules.money import HourlyTotal
-from node.machine.services.kept_containers import build_kept_size_expression
+from deployments.updates.pages.progress import (
+    MoveProgress,
+    UpdateProgress,
+    find_move_progress,
+    find_update_progress,
+)
+from deployments.versions.selectors import (
+    find_readable_ensemble,
+    load_sleep_timeout_s,
+    load_version_allocations,
+)
+from deployments.vms.lost_disks import loses_disks_on_stop
+from node.machines.services.kept_containers import build_kept_size_expression
 from node.models import KeptContainer
 from node.pages.rules.formats import format_count, format_time_span
 from node.peers.selectors.names import SiteNames
+from node.profile.rules.money import HourlyTotal
 
 ALLOCATIONS_SHOWN = 200
 REPLACED_SHOWN = 50

@@ -3,8 +3,8 @@
 from collections.abc import Mapping, Sequence
 
 from capabilities.rules.refusal import Refusal
+from deployments.ensemble.parse import parse_ensemble
 from deployments.models import Deployment
-from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.submission.compose_file import translate_if_compose, translate_next_version
 
 

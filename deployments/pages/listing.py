@@ -11,22 +11,22 @@ from django.db.models import Count, F, Q, QuerySet
 from capabilities.models import Identity
 from capabilities.paging import KeyPaginator
 from capabilities.services import can_see_all_deployments
-from deployments.access.open.rules import SLEEPING
-from deployments.access.open.selectors import Publication, group_publications
-from deployments.lifecycle.array_selectors import arrays_visible_to
-from deployments.lifecycle.chain.visibility import reveal_predecessors
-from deployments.models import ASLEEP, Allocation, Array, Deployment, Part
-from deployments.monitoring.progress.selectors import JobProgress, load_job_progress
-from deployments.pages.arrays.lines import (
+from deployments.addresses.rules import SLEEPING
+from deployments.addresses.selectors import Publication, group_publications
+from deployments.arrays.pages.lines import (
     ARRAY_DISPLAY_STATE,
     ArrayLine,
     count_arrays_by_state,
     list_array_lines,
 )
-from deployments.placement.queue.services.queue import compute_queue_ranks
+from deployments.arrays.selectors import arrays_visible_to
+from deployments.chains.visibility import reveal_predecessors
+from deployments.jobs.progress_selectors import JobProgress, load_job_progress
+from deployments.models import ASLEEP, Allocation, Array, Deployment, Part
+from deployments.queue.services.queue import compute_queue_ranks
 from deployments.rules.outcomes import Outcome
 from deployments.selectors import build_id_prefix_filter, list_deployments, sum_needed_resources
-from node.machine.rules.resources import Resources
+from node.machines.rules.resources import Resources
 from node.pages.rules.states import FAILURES_SHOWN_APART, NOT_ANSWERING
 from node.pages.storage_lists import PAGE_ROWS, SEARCH_MAX
 from node.peers.selectors.names import SiteNames

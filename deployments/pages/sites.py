@@ -7,21 +7,21 @@ from typing import Any
 from django.core.paginator import Page, Paginator
 from django.db.models import Count, F
 
-from deployments.lifecycle.version.selectors import load_version_ensemble
+from deployments.datasets.selectors import DatasetLocality
+from deployments.graph.rules.drawing import Drawing, GraphEdge, Vertex, VertexAllocation, draw_ensemble_graph
+from deployments.graph.rules.labels import label_allocation_state, pick_worst_state
+from deployments.graph.selectors import build_ensemble_graph, get_edge_vertices
 from deployments.models import Allocation, Bid, BidRequest, Deployment, Job, Part
-from deployments.pages.rules.graph import Drawing, GraphEdge, Vertex, VertexAllocation, draw_ensemble_graph
-from deployments.placement.graph.rules import label_allocation_state, pick_worst_state
-from deployments.placement.graph.selectors import build_ensemble_graph, get_edge_vertices
+from deployments.placement.choice import compare_bids, resolve_site_weights, to_priced_bids
 from deployments.placement.matching import TERMS
-from deployments.placement.services.choice import compare_bids, resolve_site_weights, to_priced_bids
 from deployments.remote.selectors import group_part_instances_by_node
-from deployments.storage.dataset.selectors import DatasetLocality
-from node.capability.rules.comparator import CriterionResult
+from deployments.versions.selectors import load_version_ensemble
 from node.graph.rules import Edge
-from node.machine.rules.resources import Resources, sum_resource_amounts
+from node.machines.rules.resources import Resources, sum_resource_amounts
 from node.models import Node, Peer
 from node.pages.rules.formats import format_core_number, format_gib
 from node.peers.selectors.names import SiteNames
+from node.profile.rules.comparator import CriterionResult
 
 BIDS_SHOWN = 25
 

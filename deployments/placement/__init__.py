@@ -1,1 +1,1 @@
-"""Where work runs: bids, the choice among them, the commit, and what may hold it back."""
+"""Chooses among bids, and commits the resources of the winners."""

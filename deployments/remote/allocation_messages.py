@@ -11,12 +11,12 @@ from typing import Any, Literal
 from pydantic import Field, field_validator
 
 from capabilities.config.numbers import NUMBERS
-from deployments.access.exec.messages import ExecOptions
-from deployments.access.logs.cursor import Cursor
-from deployments.access.logs.query import PREVIOUS, LogQuery
-from deployments.access.open.rules import HOST_PATTERN
-from deployments.lifecycle.allocation.rules.usage import SampleDocument
-from deployments.rules.browsing import Act, Pausing
+from deployments.addresses.rules import HOST_PATTERN
+from deployments.allocations.rules.usage import SampleDocument
+from deployments.browse.rules import Act, Pausing
+from deployments.exec.messages import ExecOptions
+from deployments.logs.rules.cursor import Cursor
+from deployments.logs.rules.query import PREVIOUS, LogQuery
 from node.actors.rules.message import Message
 from node.actors.rules.shapes import Shaped
 

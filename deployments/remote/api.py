@@ -9,10 +9,10 @@ from rest_framework import serializers, viewsets
 
 from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import ProblemDocument
+from deployments.formats.answers import GivenPort
 from deployments.models import Allocation, Job, Part
 from deployments.remote.selectors import group_part_instances_by_node
 from deployments.selectors import visible_to
-from deployments.spec.formats.answers import GivenPort
 from node.peers.selectors.names import SiteNames
 
 

@@ -9,17 +9,17 @@ from typing import Annotated, Any
 from pydantic import AwareDatetime, Field, ValidationError, field_validator
 
 from capabilities.rules.refusal import Refusal
-from deployments.access.subnet.rules.wire import MEMBERS_MAX, Report
-from deployments.placement.bids.rules.documents import AnswerDocument
-from deployments.placement.bids.rules.request import PREDECESSORS_MAX
+from deployments.bids.rules.documents import AnswerDocument
+from deployments.bids.rules.request import PREDECESSORS_MAX
+from deployments.formats.entries import DIGEST
+from deployments.networks.rules.wire import MEMBERS_MAX, Report
 from deployments.remote.rules.reports import ATTEMPTS_MAX, InstanceDocument, RemoteInstanceReport
 from deployments.rules.states import Desired, Resume
-from deployments.spec.formats.entries import DIGEST
-from deployments.spec.python.pins import Pins
+from deployments.scripts.pins import Pins
 from node.actors.rules.message import Message
 from node.actors.rules.shapes import SchemaOnly, Shaped
 from node.actors.rules.validation_errors import describe_first_error
-from node.volume.person_keys import KEY_PATTERN
+from node.volumes.person_keys import KEY_PATTERN
 
 ID_PATTERN = r"^[0-9A-Za-z-]{8,64}$"
 LEASE_MAX_S = 1e9

@@ -16,8 +16,8 @@ from deployments.models import Allocation, Part
 from deployments.rules import states
 from deployments.rules.paths import PART
 from deployments.selectors import allocations_visible_to
-from node.cap import site_access
 from node.peers.selectors.names import SiteNames
+from node.permissions import site_access
 
 NEW = "/dms/node/deployment/new"
 SHOWN = 200

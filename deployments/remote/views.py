@@ -12,7 +12,7 @@ from capabilities.caller import get_caller_identity
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.services import can_see_all_deployments
-from deployments.placement.bids.selectors import page_received_bid_requests
+from deployments.bids.selectors import page_received_bid_requests
 from deployments.remote.selectors import list_running_jobs
 from deployments.remote.services.received_requests import RECEIVED_REQUESTS_GROUP
 from deployments.selectors import visible_to

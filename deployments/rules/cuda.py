@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from capabilities.rules.refusal import Reason
-from deployments.spec.python.frameworks import (
+from deployments.scripts.frameworks import (
     CUDA,
     GPU_CHECK_VARIABLE,
     HIP,
@@ -19,7 +19,7 @@ from deployments.spec.python.frameworks import (
     Framework,
     describe_unusable_gpu,
 )
-from node.machine.rules.gpus import AMD, INTEL, NVIDIA, Gpu, normalize_gpu_vendor, parse_version
+from node.machines.rules.gpus import AMD, INTEL, NVIDIA, Gpu, normalize_gpu_vendor, parse_version
 
 # With this variable, NVIDIA's toolkit skips its own check.
 DISABLE_REQUIRE: Final = "NVIDIA_DISABLE_REQUIRE"

@@ -6,8 +6,8 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, Self
 
 from capabilities.rules.refusal import Reason
-from node.machine.rules.gpu_arithmetic import add_gpus
-from node.machine.rules.ledger import (
+from node.machines.rules.gpu_arithmetic import add_gpus
+from node.machines.rules.ledger import (
     Headroom,
     LedgerItem,
     LedgerView,
@@ -16,8 +16,8 @@ from node.machine.rules.ledger import (
     list_capacity_gaps,
     set_aside_capacity,
 )
-from node.machine.rules.resources import Resources, ShortageError, sum_resource_amounts
-from node.machine.rules.succession import compute_resource_excess
+from node.machines.rules.resources import Resources, ShortageError, sum_resource_amounts
+from node.machines.rules.succession import compute_resource_excess
 
 LASTS: Final = "lasts_s"
 

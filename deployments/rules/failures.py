@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Oversize, OversizeScope
+from deployments.ensemble.choices import LIMIT
 from deployments.rules.limit_hints import (
     DISK,
     NO_SERIES,
@@ -20,15 +21,14 @@ from deployments.rules.limit_hints import (
     suggest_size,
 )
 from deployments.rules.reasons import ReasonLine, fill_reason_fields
-from deployments.spec.ensemble.choices import LIMIT
-from deployments.spec.python.frameworks import GPU_CHECK_VARIABLE
-from node.machine.rules.quantities import format_byte_size
-from node.machine.rules.resources import Resources
+from deployments.scripts.frameworks import GPU_CHECK_VARIABLE
+from node.machines.rules.quantities import format_byte_size
+from node.machines.rules.resources import Resources
 from node.pages.rules.formats import format_time_span
 
 if TYPE_CHECKING:
     # `show` loads this module, and would start slowly with the parser of ensembles.
-    from deployments.spec.ensemble.model import ResourceSpec
+    from deployments.ensemble.model import ResourceSpec
 
 
 class Cause(StrEnum):

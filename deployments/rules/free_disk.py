@@ -6,7 +6,7 @@ Jobs draw on several *pools* at once, such as the node's offer and their owner's
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 
-from node.machine.rules.quantities import format_byte_size
+from node.machines.rules.quantities import format_byte_size
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from node.machine.rules.quantities import format_byte_size
+from node.machines.rules.quantities import format_byte_size
 
 # The keys are fields of the message `SiteDisk`.
 DISK_LABELS: Final = {

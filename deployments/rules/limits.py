@@ -8,9 +8,9 @@ from collections.abc import Mapping
 from typing import Any
 
 from capabilities.config.numbers import NUMBERS
-from deployments.spec.ensemble.model import FREE, LIMIT, OFFER
-from node.machine.rules.quantities import format_byte_size, parse_centicores
-from node.machine.rules.resources import Resources
+from deployments.ensemble.model import FREE, LIMIT, OFFER
+from node.machines.rules.quantities import format_byte_size, parse_centicores
+from node.machines.rules.resources import Resources
 
 
 def compute_resource_limits(

@@ -5,6 +5,8 @@ from typing import Final
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Oversize, OversizeScope, Reason
+from deployments.ensemble.model import Ensemble
+from deployments.ensemble.problems import Problem
 from deployments.rules.reasons import (
     ReasonLine,
     build_reason_line,
@@ -12,8 +14,6 @@ from deployments.rules.reasons import (
     fill_reason_fields,
     read_oversize,
 )
-from deployments.spec.ensemble.model import Ensemble
-from deployments.spec.ensemble.problems import Problem
 
 # The path of the warnings. They have no line, because the placement causes them and not the text.
 NODES: Final = "nodes"

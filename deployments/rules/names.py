@@ -3,7 +3,7 @@
 import re
 
 from capabilities.rules.refusal import Refusal
-from deployments.spec.ensemble.model import Ensemble
+from deployments.ensemble.model import Ensemble
 
 NAME_MAX = 60
 # With these a name could move the cursor of a terminal, begin a line of a log, or turn the text around.

@@ -4,7 +4,7 @@ from enum import StrEnum
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from deployments.spec.ensemble.model import Ensemble
+    from deployments.ensemble.model import Ensemble
 
 
 class Setting(StrEnum):

@@ -4,7 +4,7 @@ from typing import Final, TypedDict
 
 from pydantic import TypeAdapter, ValidationError
 
-from deployments.spec.python.pins import Pins
+from deployments.scripts.pins import Pins
 
 _ADAPTER: Final = TypeAdapter(Pins)
 

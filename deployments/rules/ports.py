@@ -4,8 +4,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
-from deployments.spec.formats.answers import GivenPort
-from node.machine.rules.binding import is_loopback
+from deployments.formats.answers import GivenPort
+from node.machines.rules.binding import is_loopback
 
 CLOSED_ADDRESS: Final = "127.0.0.1"
 

@@ -2,8 +2,8 @@
 
 import math
 
-from deployments.spec.ensemble.graph import compute_start_levels
-from deployments.spec.ensemble.model import COMPLETED, AllocationType, Ensemble
+from deployments.ensemble.graph import compute_start_levels
+from deployments.ensemble.model import COMPLETED, AllocationType, Ensemble
 
 
 def compute_runtime_limits(ensemble: Ensemble) -> dict[str, float]:

@@ -6,8 +6,8 @@ from collections.abc import Collection, Mapping
 from dataclasses import asdict, astuple, dataclass, replace
 from typing import Any, Final
 
-from deployments.spec.ensemble.graph import map_cross_node_dependencies
-from deployments.spec.ensemble.model import (
+from deployments.ensemble.graph import map_cross_node_dependencies
+from deployments.ensemble.model import (
     START_FIRST,
     STOP_FIRST,
     AllocationSpec,
@@ -17,8 +17,8 @@ from deployments.spec.ensemble.model import (
     NodeSpec,
     UpdateSpec,
 )
-from deployments.spec.ensemble.parts import extract_ensemble_part
-from deployments.spec.ensemble.workload.options import HOST
+from deployments.ensemble.parts import extract_ensemble_part
+from deployments.ensemble.workload.options import HOST
 
 ONE_WRITER: Final = "only one instance may write to its volume"
 # The members of an allocation that a new version changes without replacing its instance.

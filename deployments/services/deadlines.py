@@ -14,8 +14,8 @@ from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.rules.progress import Progress, parse_progress_kind
 from deployments.statements.launch import StalledAfterRestart
-from node.machine.services.hardware import WORKER_STARTED
-from node.machine.services.ledger import clear_reservation_expiry
+from node.machines.services.hardware import WORKER_STARTED
+from node.machines.services.ledger import clear_reservation_expiry
 from node.models import NodeEvent
 
 

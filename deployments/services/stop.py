@@ -8,7 +8,6 @@ from django.utils import timezone
 
 from capabilities.rules.statements import Statement
 from capabilities.statement_columns import build_reason_columns
-from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import STOPPING, Allocation, Deployment
 from deployments.remote.services.parts import push_desired_to_parts
 from deployments.rules.demand import LASTS
@@ -16,9 +15,10 @@ from deployments.rules.events import EventKind
 from deployments.rules.failures import build_overdue_reason
 from deployments.rules.states import Desired
 from deployments.selectors import build_launched_filter
-from deployments.services.sleep import clear_pause_marks
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
+from deployments.sleep.marks import clear_pause_marks
 from deployments.statements.requests import AnnouncedRuntimeExceeded, MaxRuntimeReached
+from deployments.versions.selectors import load_version_ensemble
 from node.models import Node
 from node.wake import enqueue_on_commit
 

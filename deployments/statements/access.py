@@ -5,8 +5,8 @@ from enum import StrEnum
 from typing import Final
 
 from capabilities.rules.statements import Statement, statement
-from deployments.access.open.rules import describe_publication
-from deployments.rules.browsing import describe_file_action
+from deployments.addresses.rules import describe_publication
+from deployments.browse.rules import describe_file_action
 from deployments.rules.sharing import Level
 
 

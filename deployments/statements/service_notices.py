@@ -2,10 +2,10 @@
 
 from capabilities.rules.product import DMS
 from capabilities.rules.statements import Statement, statement
-from deployments.lifecycle.rights.rules import RESTRICTIONS_TEXT
+from deployments.allowances.rules.rights import RESTRICTIONS_TEXT
 from deployments.rules.limit_hints import DISK
-from node.allowance.rules import DEFAULT_RIGHTS, PUBLIC_PORTS
-from node.machine.rules.quantities import format_byte_size
+from node.allowances.rules import DEFAULT_RIGHTS, PUBLIC_PORTS
+from node.machines.rules.quantities import format_byte_size
 
 
 @statement("service_notice")

@@ -8,20 +8,20 @@ from typing import Protocol
 from capabilities.config.numbers import NUMBERS, Numbers
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from deployments.lifecycle.version.selectors import load_version_ensemble
+from deployments.compose.attached_file import attach_compose_file
+from deployments.compose.file_names import DOTENV
+from deployments.compose.notes import Translation
+from deployments.compose.project.name import VARIABLE, ProjectName
+from deployments.compose.project.variables import load_variables_quietly
+from deployments.compose.translation import find_compose_service_names, translate_compose
+from deployments.ensemble.parse import build_problems_refusal
 from deployments.models import Deployment
 from deployments.rules.names import NAME_MAX
-from deployments.spec.ensemble.parse import build_problems_refusal
-from deployments.spec.formats.attached_compose import attach_compose_file
-from deployments.spec.formats.compose_names import DOTENV
-from deployments.spec.translate.compose import find_compose_service_names, translate_compose
-from deployments.spec.translate.notes import Translation
-from deployments.spec.translate.project.name import VARIABLE, ProjectName
-from deployments.spec.translate.project.variables import load_variables_quietly
-from deployments.storage.files.project_folder import UploadedFolder
-from deployments.storage.files.services import get_upload_store
 from deployments.submission.submitted_file import SubmittedFile, parse_submitted_file
-from node.machine.services.ports import compute_lowest_public_port
+from deployments.uploads.project_folder import UploadedFolder
+from deployments.uploads.services import get_upload_store
+from deployments.versions.selectors import load_version_ensemble
+from node.machines.services.ports import compute_lowest_public_port
 
 
 class FileRequest(Protocol):

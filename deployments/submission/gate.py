@@ -15,52 +15,52 @@ from datetime import datetime
 
 from capabilities.models import Identity, Team
 from capabilities.rules.refusal import Refusal
-from deployments.billing.cost.services.budgets import require_budget
-from deployments.lifecycle.version.selectors import load_version_ensemble
-from deployments.models import Allocation, Deployment
-from deployments.placement.bids.rules.request import RequestedEnsemble
-from deployments.placement.bids.services.bidding import compute_demand
-from deployments.placement.bids.services.rounds import list_known_sites, select_sites_for_bids
-from deployments.placement.consent.rules import AllowedSites, Machines, RemoteOffer, build_consent_refusal
-from deployments.placement.consent.selectors import (
+from deployments.allowances.rules.confinement import list_needed_allowances
+from deployments.allowances.services import require_allowed_options
+from deployments.bids.rules.request import RequestedEnsemble
+from deployments.bids.services.bidding import compute_demand
+from deployments.bids.services.rounds import list_known_sites, select_sites_for_bids
+from deployments.consent.rules import AllowedSites, Machines, RemoteOffer, build_consent_refusal
+from deployments.consent.selectors import (
     is_confined_to_site,
     list_won_remote_offers,
     require_allowed_sites,
     resolve_allowed_sites,
 )
-from deployments.placement.plan.services import (
-    PlacementPlan,
-    choose_winning_bids,
-    collect_preview_bids,
-    partition_allowed_bids,
-    plan_placement,
-)
-from deployments.placement.price.services import (
+from deployments.costs.services.budgets import require_budget
+from deployments.costs.services.prices import (
     AGREE,
     NOT_PLACED,
     check_plan_price,
     find_price_limit,
     sum_hourly_price,
 )
-from deployments.placement.quota.services import require_quota
-from deployments.placement.services.choice import to_remote_offer
-from deployments.rules.confinement import list_needed_allowances
+from deployments.datasets.selectors import require_mountable_datasets
+from deployments.ensemble.document import serialize_ensemble
+from deployments.ensemble.model import Ensemble
+from deployments.ensemble.parse import EnsembleParseResult
+from deployments.ensemble.replica_expansion import apply_replica_counts
+from deployments.models import Allocation, Deployment
+from deployments.placement.choice import to_remote_offer
+from deployments.placement.plan import (
+    PlacementPlan,
+    choose_winning_bids,
+    collect_preview_bids,
+    partition_allowed_bids,
+    plan_placement,
+)
+from deployments.quotas.services import require_quota
 from deployments.rules.names import derive_deployment_name
 from deployments.rules.states import TERMINAL
-from deployments.services.confinement import require_allowed_options
-from deployments.spec.ensemble.document import serialize_ensemble
-from deployments.spec.ensemble.model import Ensemble
-from deployments.spec.ensemble.parse import EnsembleParseResult
-from deployments.spec.ensemble.replica_expansion import apply_replica_counts
-from deployments.storage.dataset.selectors import require_mountable_datasets
-from deployments.storage.secret.services import add_registry_logins
-from deployments.storage.volume.homes import build_ensemble_bid_request
+from deployments.secrets.services import add_registry_logins
 from deployments.submission.submitted_file import SubmittedFile
-from node.capability.rules.money import ABOVE_LIMIT, HourlyTotal, Money
-from node.machine.services.hardware import usage_of
-from node.machine.services.ledger import NOBODY_AHEAD
+from deployments.versions.selectors import load_version_ensemble
+from deployments.volumes.homes import build_ensemble_bid_request
+from node.machines.services.hardware import usage_of
+from node.machines.services.ledger import NOBODY_AHEAD
 from node.models import Node
 from node.peers.services.host import is_p2p_host_up
+from node.profile.rules.money import ABOVE_LIMIT, HourlyTotal, Money
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

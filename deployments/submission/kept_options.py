@@ -9,11 +9,11 @@ from typing import Final, Self
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from deployments.placement.quota.services import load_account_limits
+from deployments.ensemble.model import Ensemble
+from deployments.ensemble.parse import parse_ensemble
+from deployments.ensemble.text.editing import KeyPath, parse_literal_yaml, unwrap_ensemble_data
+from deployments.quotas.services import load_account_limits
 from deployments.rules.overrides import Overrides, Setting, read_setting
-from deployments.spec.ensemble.model import Ensemble
-from deployments.spec.ensemble.parse import parse_ensemble
-from deployments.spec.ensemble.text.editing import KeyPath, parse_literal_yaml, unwrap_ensemble_data
 from deployments.submission.submitted_file import SubmittedFile, edit_submitted_file, override_max_runtime
 
 KEPT_NOTES: Final = {

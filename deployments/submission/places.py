@@ -1,8 +1,8 @@
 """Replaces the names of machines and sites in a submitted ensemble by ids, which no later renaming can redirect."""
 
 from capabilities.people.naming import require_unique
-from deployments.spec.ensemble.model import Ensemble
-from deployments.spec.ensemble.text.editing import KeyPath
+from deployments.ensemble.model import Ensemble
+from deployments.ensemble.text.editing import KeyPath
 from node.peers.selectors.machines import MachineNames, is_peer_id
 
 Edits = dict[KeyPath, str | list[str] | None]

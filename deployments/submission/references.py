@@ -7,14 +7,14 @@ from functools import partial
 from capabilities.models import Identity
 from capabilities.people.naming import make_owner_key
 from capabilities.rules.refusal import Refusal
+from deployments.datasets.selectors import get_mountable_dataset, iter_dataset_mounts
+from deployments.ensemble.model import Ensemble
+from deployments.ensemble.secrets import list_allocation_secrets
+from deployments.images.services import find_disk_image, list_disk_image_names
 from deployments.models import Dataset, VmImage
 from deployments.rules.references import NO_OWNERS, NameOwners
-from deployments.spec.ensemble.model import Ensemble
-from deployments.spec.ensemble.secrets import list_allocation_secrets
-from deployments.storage.dataset.selectors import get_mountable_dataset, iter_dataset_mounts
-from deployments.storage.image.services import find_disk_image, list_disk_image_names
-from deployments.storage.secret.rules.generated import is_generated_secret
-from deployments.storage.secret.selectors import load_usable_secrets
+from deployments.secrets.rules.generated import is_generated_secret
+from deployments.secrets.selectors import load_usable_secrets
 
 
 def resolve_name_owners(

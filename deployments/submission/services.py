@@ -16,45 +16,36 @@ from capabilities.rules.full_disk import require_free_disk
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.statements import Statement
-from deployments.access.open.claims import claim_web_addresses, require_unclaimed_addresses
-from deployments.access.open.publishing import start_without_publications
-from deployments.access.subnet.home_routers import find_sites_behind_routers, list_home_router_warnings
-from deployments.billing.cost.services.coverage import require_contract_capacity, require_usable_contracts
-from deployments.lifecycle.chain.waits import build_waiting_reason, build_waits
-from deployments.lifecycle.content.services import resolve_image_tags
-from deployments.lifecycle.rights.rules import MAY_BE_TIGHT, is_affected_by_restrictions
-from deployments.lifecycle.rights.services import list_restriction_warnings, resolve_container_rights
-from deployments.lifecycle.version.hours import schedule_running_hours
-from deployments.lifecycle.version.services import create_version
+from deployments.addresses.claims import claim_web_addresses, require_unclaimed_addresses
+from deployments.addresses.publishing import start_without_publications
+from deployments.allowances.rights import list_restriction_warnings, resolve_container_rights
+from deployments.allowances.rules.rights import MAY_BE_TIGHT, is_affected_by_restrictions
+from deployments.backups.recovery_notices import list_recovery_warnings
+from deployments.bids.services.bidding import compute_demand
+from deployments.bids.services.rounds import list_local_nodes, select_sites_for_bids
+from deployments.chains.waits import build_waiting_reason, build_waits
+from deployments.consent.rules import Machines
+from deployments.costs.services.coverage import require_contract_capacity, require_usable_contracts
+from deployments.ensemble.model import AllocationType, Ensemble
+from deployments.ensemble.parse import EnsembleParseResult
+from deployments.ensemble.problems import Problem
+from deployments.ensemble.replica_expansion import apply_replica_counts
+from deployments.ensemble.standby import list_standby_data_warnings
 from deployments.messages import After
 from deployments.models import Deployment
-from deployments.placement.bids.services.bidding import compute_demand
-from deployments.placement.bids.services.rounds import list_local_nodes, select_sites_for_bids
-from deployments.placement.consent.rules import Machines
-from deployments.placement.queue.services.queue import require_queue_capacity
-from deployments.placement.quota.services import require_within_limits
+from deployments.networks.home_routers import find_sites_behind_routers, list_home_router_warnings
+from deployments.queue.services.queue import require_queue_capacity
+from deployments.quotas.services import require_within_limits
 from deployments.rules.events import EventKind
 from deployments.rules.machines import MAY_BE_APART, can_share_network
 from deployments.rules.names import derive_deployment_name, validate_deployment_name
 from deployments.rules.references import NameOwners
+from deployments.secrets.generation import generate_missing_secrets
+from deployments.secrets.services import require_secrets
 from deployments.services.stop import ADVANCE_TASK
 from deployments.services.succession import lock_predecessors, record_succession
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
-from deployments.spec.ensemble.model import AllocationType, Ensemble
-from deployments.spec.ensemble.parse import EnsembleParseResult
-from deployments.spec.ensemble.problems import Problem
-from deployments.spec.ensemble.replica_expansion import apply_replica_counts
-from deployments.spec.ensemble.standby import list_standby_data_warnings
 from deployments.statements.submission import FileWarning, KeyWithoutEffect, Submitted
-from deployments.storage.files.services import require_uploaded_bundles
-from deployments.storage.recovery.notices import list_recovery_warnings
-from deployments.storage.secret.generation import generate_missing_secrets
-from deployments.storage.secret.services import require_secrets
-from deployments.storage.volume.descriptions import describe_volumes
-from deployments.storage.volume.external import require_external_volumes
-from deployments.storage.volume.homes import build_ensemble_bid_request
-from deployments.storage.volume.network_shares import read_versions, require_no_new_network_shares
-from deployments.storage.volume.services import require_no_new_shared_writers, require_single_writer
 from deployments.submission import gate
 from deployments.submission.references import resolve_name_owners
 from deployments.submission.submitted_file import (
@@ -63,8 +54,17 @@ from deployments.submission.submitted_file import (
     override_max_runtime,
     parse_submitted_file,
 )
+from deployments.uploads.services import require_uploaded_bundles
+from deployments.versions.changes import resolve_image_tags
+from deployments.versions.hours import schedule_running_hours
+from deployments.versions.services import create_version
+from deployments.volumes.descriptions import describe_volumes
+from deployments.volumes.external import require_external_volumes
+from deployments.volumes.homes import build_ensemble_bid_request
+from deployments.volumes.network_shares import read_versions, require_no_new_network_shares
+from deployments.volumes.services import require_no_new_shared_writers, require_single_writer
 from node.actors.idempotency import record_affected_work
-from node.machine.rules.succession import Predecessors
+from node.machines.rules.succession import Predecessors
 from node.models import Node
 from node.wake import enqueue_on_commit
 

@@ -8,25 +8,25 @@ from typing import Any
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.statements import Statement
-from deployments.placement.quota.services import load_account_limits
-from deployments.rules.overrides import Overrides, Setting, read_setting
-from deployments.rules.references import NO_OWNERS, NameOwners
-from deployments.rules.sleep import apply_sleep_defaults
-from deployments.spec.ensemble.model import Ensemble
-from deployments.spec.ensemble.parse import EnsembleParseResult, parse_ensemble, parse_ensemble_document
-from deployments.spec.ensemble.text.editing import (
+from deployments.datasets.selectors import pin_dataset_versions
+from deployments.ensemble.model import Ensemble
+from deployments.ensemble.parse import EnsembleParseResult, parse_ensemble, parse_ensemble_document
+from deployments.ensemble.text.editing import (
     KeyPath,
     parse_literal_yaml,
     set_yaml_values,
     unwrap_ensemble_data,
 )
+from deployments.images.services import resolve_disk_images
+from deployments.quotas.services import load_account_limits
+from deployments.rules.overrides import Overrides, Setting, read_setting
+from deployments.rules.references import NO_OWNERS, NameOwners
+from deployments.secrets.services import add_registry_logins
+from deployments.sleep.rules import apply_sleep_defaults
 from deployments.statements.submission import RuntimeQuotaApplied
-from deployments.storage.dataset.selectors import pin_dataset_versions
-from deployments.storage.image.services import resolve_disk_images
-from deployments.storage.secret.services import add_registry_logins
-from deployments.storage.volume.services import adopt_existing_volumes
 from deployments.submission.places import build_name_edits, build_pin_edits
-from node.capability.rules.preferences import GPU_SLEEP, GPU_SLEEP_MAX
+from deployments.volumes.services import adopt_existing_volumes
+from node.profile.rules.preferences import GPU_SLEEP, GPU_SLEEP_MAX
 from node.selectors import host_node
 
 

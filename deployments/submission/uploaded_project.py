@@ -5,13 +5,13 @@ from functools import lru_cache, partial
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from deployments.spec.ensemble.workload.python import PythonEnvironment
-from deployments.spec.formats.entries import FILE, is_digest
-from deployments.spec.python.chosen_folder import ChosenFolder, ProjectCommand
-from deployments.spec.python.dependencies import READ_MAX_BYTES
-from deployments.spec.python.notebooks import list_runner_packages
-from deployments.storage.files.project_folder import UploadedFolder
-from deployments.storage.files.services import get_upload_store
+from deployments.ensemble.workload.python import PythonEnvironment
+from deployments.formats.entries import FILE, is_digest
+from deployments.scripts.chosen_folder import ChosenFolder, ProjectCommand
+from deployments.scripts.dependencies import READ_MAX_BYTES
+from deployments.scripts.notebooks import list_runner_packages
+from deployments.uploads.project_folder import UploadedFolder
+from deployments.uploads.services import get_upload_store
 
 
 @dataclass(frozen=True, slots=True)

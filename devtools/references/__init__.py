@@ -3,7 +3,7 @@
 import json
 
 from capabilities.rules.product import CHANGELOG
-from deployments.spec.ensemble.schema import ensemble_schema
+from deployments.ensemble.schema import ensemble_schema
 from devtools.references.commands import commands_page
 from devtools.references.compose import compose_page
 from devtools.references.ensemble import ensemble_page

@@ -2,7 +2,7 @@
 
 from collections.abc import Set
 
-from deployments.spec.translate import compose_fields
+from deployments.compose import compose_fields
 from devtools.references.tables import declared, page, table
 
 INTRODUCTION = """\

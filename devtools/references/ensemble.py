@@ -3,9 +3,9 @@
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from deployments.spec.ensemble.schema import ensemble_schema
-from deployments.spec.ensemble.unsupported_fields import IGNORED_FIELDS
-from deployments.spec.ensemble.workload.execution_reader import SHAPES
+from deployments.ensemble.schema import ensemble_schema
+from deployments.ensemble.unsupported_fields import IGNORED_FIELDS
+from deployments.ensemble.workload.execution_reader import SHAPES
 from devtools.references.tables import page, table
 
 INTRODUCTION = """\

@@ -1,8 +1,8 @@
 """The reference of limits. Each number is the one that the code uses."""
 
 from capabilities.config.numbers import Numbers
-from deployments.spec.ensemble import limits
-from deployments.spec.template.services import FILES_MAX
+from deployments.app_templates.services import FILES_MAX
+from deployments.ensemble import limits
 from devtools.references.tables import amount, declared, page, table, variable
 
 INTRODUCTION = """\

@@ -16,7 +16,7 @@ from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
 from node.actors.rules.phrases import ConditionalPhrase
 from node.actors.rules.shapes import Shaped
-from node.cap.ways import list_remaining_access_routes
+from node.permissions.ways import list_remaining_access_routes
 
 
 def _build_role_entry(role: Role) -> messages.RoleEntry:

@@ -4,7 +4,7 @@ from pydantic import Field
 
 from capabilities.people.rules import RoleLapse
 from node.actors.rules.message import Message
-from node.cap.ways import WaysLeft
+from node.permissions.ways import WaysLeft
 
 
 class RoleEntry(Message):

@@ -19,7 +19,7 @@ from capabilities.people.rules import ADMIN, DEPLOYER
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal, not_found
 from deployments.models import Quota
-from deployments.placement.quota.services import NO_LIMITS, read_quota_limits
+from deployments.quotas.services import NO_LIMITS, read_quota_limits
 from deployments.selectors import build_queued_filter
 from deployments.services.stop import ADVANCE_TASK
 from dmsweb.accounts.live import announce_account_change

@@ -11,8 +11,8 @@ from rest_framework.response import Response
 
 from capabilities.people.naming import require_unique
 from capabilities.rules.refusal import not_found
-from deployments.placement.pool.behaviors import POOL
-from deployments.placement.pool.messages import PoolMachine, PoolRequest, PoolResponse, PoolSite
+from deployments.machines.messages import PoolMachine, PoolRequest, PoolResponse, PoolSite
+from deployments.machines.pool_behaviors import POOL
 from dmsweb.api.lists import BoundedSearch, CheckedOrder
 from node.models import Node
 from node.pages.rest_actions import invoke_as_rest_caller

@@ -23,7 +23,7 @@ from capabilities.models import AuditEntry, Token
 from capabilities.rules.version import get_release_version
 from capabilities.selectors import list_held_tokens, list_visible_audit_entries, list_visible_tokens
 from capabilities.services import authorize, is_root
-from deployments.access.exec.services import EXEC
+from deployments.exec.services import EXEC
 from dmsweb.accounts.models import ApiToken
 from dmsweb.accounts.roles import get_role_name, load_role_lapse
 from dmsweb.accounts.token.behaviors import TokenNewRequest

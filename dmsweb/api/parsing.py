@@ -7,7 +7,7 @@ from rest_framework.exceptions import ParseError
 from rest_framework.parsers import BaseParser, JSONParser
 
 from capabilities.rules.gojson import require_bounded_depth
-from deployments.spec.formats.bundle import decode_chunk_frames
+from deployments.formats.bundle import decode_chunk_frames
 
 
 class BoundedJSON(JSONParser):

@@ -11,7 +11,7 @@ from django.core.handlers.asgi import ASGIRequest
 from django.http import HttpRequest, HttpResponseBase
 
 from capabilities.connections import close_database_connection
-from deployments.access.sharing.checks import AccessCheck, CheckedStream
+from deployments.sharing.checks import AccessCheck, CheckedStream
 from dmsweb.api.limits import Application, Receive, Scope, Send
 from dmsweb.sockets.access import UserAccess, get_request_access
 from dmsweb.sockets.watch import AccessEndedError, build_access_recheck, cancel_when_access_ends

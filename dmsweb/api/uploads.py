@@ -27,11 +27,11 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.connections import close_database_connection
 from capabilities.limits.supplies import SharedSupply
 from capabilities.rules.refusal import Refusal
-from deployments.access.sharing.checks import find_capability_refusal
-from deployments.access.worker_interfaces import FileStore
-from deployments.spec.formats.bundle import CHUNKS_PER_REQUEST_MAX
-from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
-from deployments.storage.files.services import open_store_for_upload
+from deployments.formats.bundle import CHUNKS_PER_REQUEST_MAX
+from deployments.formats.entries import BUNDLE_CHUNK_BYTES
+from deployments.sharing.checks import find_capability_refusal
+from deployments.uploads.services import open_store_for_upload
+from deployments.worker_interfaces import FileStore
 from dmsweb.api import problems
 from dmsweb.api.auth import BearerToken
 from dmsweb.api.limits import (
@@ -47,8 +47,8 @@ from dmsweb.api.parsing import FileParts
 from dmsweb.sockets.access import UserAccess, get_request_access
 from dmsweb.sockets.watch import AccessEndedError, build_access_recheck, cancel_when_access_ends
 from node.actors.invocation import invoke
-from workers.storage.files.store import BundleStore
-from workers.storage.files.tar_upload import TarUpload
+from workers.uploads.store import BundleStore
+from workers.uploads.tar_upload import TarUpload
 
 ADD = "/dms/node/deployment/files/add"
 PATH = f"/api/v1{ADD}"

@@ -4,21 +4,21 @@ from django.urls import include, path
 from drf_spectacular.views import SpectacularAPIView
 from rest_framework.routers import DefaultRouter, Route
 
-from deployments.access.exec.api import ExecSessionViewSet
+from deployments.allocations.api import AllocationViewSet, TombstoneViewSet
 from deployments.api import DeploymentViewSet, EventViewSet
-from deployments.entry.api.allocations import AllocationViewSet, TombstoneViewSet
-from deployments.entry.api.volumes import VolumeViewSet
-from deployments.operations.array.api import ArrayViewSet
-from deployments.operations.change.api import VersionViewSet
-from deployments.operations.schedule.api import ScheduleViewSet
-from deployments.pages.comparison.api import CodeDifferenceView, ComparisonView
-from deployments.placement.bids.api import BidRequestViewSet, BidViewSet
+from deployments.arrays.api import ArrayViewSet
+from deployments.bids.api import BidRequestViewSet, BidViewSet
+from deployments.code.api import CodeArchiveView, ReproductionView
+from deployments.comparisons.api import CodeDifferenceView, ComparisonView
+from deployments.datasets.api import DatasetViewSet
+from deployments.exec.api import ExecSessionViewSet
+from deployments.images.api import ImageViewSet
 from deployments.remote.api import JobViewSet, PartViewSet
-from deployments.storage.code.api import CodeArchiveView, ReproductionView
-from deployments.storage.dataset.api import DatasetViewSet
-from deployments.storage.image.api import ImageViewSet
-from deployments.storage.secret.api import SecretViewSet
-from deployments.storage.transfer.api import TransferViewSet
+from deployments.schedules.api import ScheduleViewSet
+from deployments.secrets.api import SecretViewSet
+from deployments.transfers.api import TransferViewSet
+from deployments.updates.api import VersionViewSet
+from deployments.volumes.api import VolumeViewSet
 from dmsweb.accounts.api import PersonViewSet
 from dmsweb.accounts.device.api import LoginBeginView, LoginClaimView
 from dmsweb.api.actor import BroadcastView, HandleView, InvokeView, SendView
@@ -27,7 +27,7 @@ from dmsweb.api.machines import MachineViewSet
 from dmsweb.api.me import ApiTokenViewSet, AuditViewSet, GrantViewSet, MeView
 from dmsweb.api.problems import not_found_view
 from dmsweb.pages.api_reference import DocsView, StoredDocument
-from node.machine.api import NodeEventViewSet, NodeViewSet, PortViewSet, ReservationViewSet
+from node.machines.api import NodeEventViewSet, NodeViewSet, PortViewSet, ReservationViewSet
 from node.peers.api import (
     InvitationViewSet,
     NetworkHostViewSet,

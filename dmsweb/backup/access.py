@@ -26,7 +26,7 @@ from dmsweb.accounts.models import ApiToken, PersonInvitation, User
 from dmsweb.backup.databases import get_database_vendor
 from dmsweb.home import Home
 from node.models import Invitation, Peer
-from node.notice.models import Channel
+from node.notices.models import Channel
 
 ALIAS: Final = "replaced"
 # A busy site writes to its audit log while the backup is made.

@@ -10,13 +10,13 @@ from pathlib import Path
 from typing import IO, BinaryIO, Final
 
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.archives import open_chunk_stream
-from deployments.spec.formats.bundle import DATASETS_VOLUME
-from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, FILE, BundleEntry
+from deployments.formats.archives import open_chunk_stream
+from deployments.formats.bundle import DATASETS_VOLUME
+from deployments.formats.entries import BUNDLE_CHUNK_BYTES, FILE, BundleEntry
 from dmsweb.backup.archive import BackupFile
-from workers.storage.dataset.store import PLACES, DatasetStore
-from workers.storage.files.removal import remove_folder
-from workers.storage.files.store import INDEX
+from workers.datasets.store import PLACES, DatasetStore
+from workers.uploads.removal import remove_folder
+from workers.uploads.store import INDEX
 
 CONTENT: Final = "content"
 

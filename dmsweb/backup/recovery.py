@@ -8,25 +8,25 @@ from django.db.models import QuerySet
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
-from deployments.lifecycle.allocation.rules.assignments import ExecutionEnd
-from deployments.lifecycle.allocation.services.reports import record_allocation_end
+from deployments.allocations.rules.assignments import ExecutionEnd
+from deployments.allocations.services.reports import record_allocation_end
 from deployments.models import Allocation
 from deployments.remote.services.part_responses import release_abandoned_part_claims
 from deployments.rules.failures import Cause
 from dmsweb.home import Home
-from node.backup.models import BackupRepository, Snapshot
-from node.backup.rules.snapshots import ListedSnapshot
-from node.backup.selectors import parse_backup_schedule, require_backup_repository
-from node.backup.services import seal_repository_location
-from node.backup.snapshots import sync_snapshot_rows
+from node.backups.models import BackupRepository, Snapshot
+from node.backups.rules.snapshots import ListedSnapshot
+from node.backups.selectors import parse_backup_schedule, require_backup_repository
+from node.backups.services import seal_repository_location
+from node.backups.snapshots import sync_snapshot_rows
 from node.models import Volume
 from node.selectors import host_node
 from node.wake import suppress_wakeups
+from workers.backups.restic import Restic
+from workers.backups.restore import restore_snapshot_to_folder
+from workers.exec.terminals import require_local_execution
 from workers.executors.base import ExecutionState, ExecutorError
-from workers.storage.backup.restic import Restic
-from workers.storage.backup.volumes.restore import restore_snapshot_to_folder
-from workers.storage.volume.folders import get_volume_folder
-from workers.streams.terminals import require_local_execution
+from workers.volumes.folders import get_volume_folder
 
 LOST: Final = "the site was restored from a backup"
 

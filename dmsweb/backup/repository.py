@@ -9,23 +9,23 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.storage.backup.selectors import describe_skipped_volumes, list_volumes_to_back_up
-from deployments.storage.backup.services import report_unsavable_volumes
+from deployments.backups.selectors import describe_skipped_volumes, list_volumes_to_back_up
+from deployments.backups.services import report_unsavable_volumes
 from dmsweb.backup import archive
 from dmsweb.backup.contents import UNREADABLE
 from dmsweb.backup.datasets import list_dataset_folders
 from dmsweb.backup.writer import BackupOptions, collect_backup_files, link_files
-from node.backup.models import BackupRun, Snapshot
-from node.backup.rules.restic_errors import FULL
-from node.backup.rules.tags import SnapshotTags
-from node.backup.selectors import require_backup_repository
-from node.backup.services import read_site_did_column, record_snapshot
-from node.backup.snapshots import expire_snapshots
-from node.machine.rules.quantities import format_byte_size
+from node.backups.models import BackupRun, Snapshot
+from node.backups.rules.restic_errors import FULL
+from node.backups.rules.tags import SnapshotTags
+from node.backups.selectors import require_backup_repository
+from node.backups.services import read_site_did_column, record_snapshot
+from node.backups.snapshots import expire_snapshots
+from node.machines.rules.quantities import format_byte_size
 from node.pages.rules.formats import format_count
-from workers.storage.backup.access import open_site_repository, reconcile_snapshots, use_scratch_folder
-from workers.storage.backup.restic import Restic
-from workers.storage.backup.volumes.snapshots import back_up_volumes
+from workers.backups.access import open_site_repository, reconcile_snapshots, use_scratch_folder
+from workers.backups.restic import Restic
+from workers.backups.snapshots import back_up_volumes
 
 
 def run_repository_backup(run: BackupRun, report: Callable[[str], None]) -> tuple[str, list[str]]:

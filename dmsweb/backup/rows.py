@@ -13,35 +13,35 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.statement_columns import build_event_columns
-from deployments.access.logs.text import build_log_notice
+from deployments.code.rules.retention import derive_lasting_digest
+from deployments.code.uploads import list_job_upload_digests
+from deployments.logs.rules.text import build_log_notice
 from deployments.models import Allocation, DatasetVersion, DeploymentEvent, ResultsVersion, VmImage
-from deployments.rules import states
-from deployments.rules.events import EventKind
-from deployments.spec.formats.results import AttemptResults, Omission
-from deployments.statements.results import NOT_IN_BACKUP, LogsNotInBackup, ResultsNotInBackup
-from deployments.storage.code.rules.retention import derive_lasting_digest
-from deployments.storage.code.uploads import list_job_upload_digests
-from deployments.storage.files.services import list_file_digests_in_use, list_rollback_file_digests
-from deployments.storage.results.retention import (
+from deployments.results.retention import (
     build_starting_point_filter,
     is_handed_over,
     list_unfetched_versions,
 )
+from deployments.results.rules.descriptions import AttemptResults, Omission
+from deployments.results.statements import NOT_IN_BACKUP, LogsNotInBackup, ResultsNotInBackup
+from deployments.rules import states
+from deployments.rules.events import EventKind
+from deployments.uploads.services import list_file_digests_in_use, list_rollback_file_digests
 from dmsweb.backup.contents import BackupOmission
-from node.backup.selectors import list_unfinished_backup_runs
-from node.backup.services import read_site_did_column
+from node.backups.selectors import list_unfinished_backup_runs
+from node.backups.services import read_site_did_column
 from node.models import SiteStorage
 from node.pages.rules.formats import format_count
-from node.volume.person_keys import extract_owner_folder
-from workers.storage.dataset.store import DatasetStore
-from workers.storage.files.store import BundleStore, list_store_folders
-from workers.storage.results.conversion import measure_archives
-from workers.storage.site import attempts
-from workers.storage.site.chunks import list_guest_folders
-from workers.storage.site.objects import reconcile_stored_objects
-from workers.streams.log.files import MISSING
-from workers.streams.log.storage import get_attempt_folder
+from node.volumes.person_keys import extract_owner_folder
+from workers.datasets.store import DatasetStore
+from workers.logs.files import MISSING
+from workers.logs.storage import get_attempt_folder
+from workers.results.conversion import measure_archives
+from workers.storage import attempts
+from workers.storage.chunks import list_guest_folders
+from workers.storage.objects import reconcile_stored_objects
 from workers.streams.node import is_sibling_node
+from workers.uploads.store import BundleStore, list_store_folders
 
 IN_STORAGE: Final = "the uploads, datasets, VM images, results, logs and templates in the storage"
 NO_DATASET: Final = f"its files were {NOT_IN_BACKUP}: publish it again with {DMS} volumes publish"

@@ -14,12 +14,12 @@ from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation
-from deployments.storage.results.copies import list_running_attempts, record_results_copy
+from deployments.results.copies import list_running_attempts, record_results_copy
 from dmsweb.backup.archive import SavedCheckpoint
 from node.selectors import local_node
 from workers.executors.base import ExecutorError
-from workers.storage.results.snapshots import take_single_snapshot
-from workers.storage.results.store import ResultsStore
+from workers.results.snapshots import take_single_snapshot
+from workers.results.store import ResultsStore
 
 
 @dataclass(slots=True)

@@ -8,13 +8,13 @@ from typing import IO, Protocol
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.bundle import DATASETS_VOLUME
+from deployments.formats.bundle import DATASETS_VOLUME
 from dmsweb.backup import archive
 from dmsweb.backup.archive import BackupManifest
 from dmsweb.home import Home
-from node.backup.rules.location import RepositoryLocation
-from node.backup.rules.snapshots import ListedSnapshot, select_site_snapshot
-from workers.storage.backup.restic import Restic
+from node.backups.rules.location import RepositoryLocation
+from node.backups.rules.snapshots import ListedSnapshot, select_site_snapshot
+from workers.backups.restic import Restic
 lazy from dmsweb.backup import recovery
 
 

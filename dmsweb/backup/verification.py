@@ -10,18 +10,18 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.backup import archive
-from node.backup.models import Snapshot
-from node.backup.selectors import require_backup_repository
-from node.machine.rules.quantities import format_byte_size
+from node.backups.models import Snapshot
+from node.backups.selectors import require_backup_repository
+from node.machines.rules.quantities import format_byte_size
 from node.models import Volume
 from node.pages.rules.formats import format_count
-from workers.storage.backup.access import (
+from workers.backups.access import (
     get_backup_work_path,
     open_site_repository,
     reconcile_snapshots,
     use_scratch_folder,
 )
-from workers.storage.backup.restic import Restic
+from workers.backups.restic import Restic
 
 
 def verify_backups(report: Callable[[str], None]) -> tuple[str, list[str]]:

@@ -39,9 +39,9 @@ from dmsweb.backup.rows import (
 from dmsweb.backup.running_jobs import RunningJobsBackup, save_running_jobs
 from dmsweb.database import schema
 from dmsweb.home import Home
-from node.backup.services import read_site_did_column
+from node.backups.services import read_site_did_column
 from node.workers.locks import hold_file_lock
-from workers.storage.backup.access import get_backup_work_path, use_scratch_folder
+from workers.backups.access import get_backup_work_path, use_scratch_folder
 
 
 @dataclass(frozen=True, slots=True)

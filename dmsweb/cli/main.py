@@ -18,7 +18,7 @@ from dmsweb.cli.common.output import EXIT_DONE, EXIT_FAILED, EXIT_TIMED_OUT, EXI
 from dmsweb.cli.common.session import Session, add_output_option, apply_global_options, common_options
 from dmsweb.cli.help.groups import LazyGroup
 lazy from capabilities.rules.version import get_release_version
-lazy from dmsweb.cli.familiar.hints import ALTERNATIVE_HINTS
+lazy from dmsweb.cli.compose.hints import ALTERNATIVE_HINTS
 
 
 def _print_version(ctx: click.Context, option: click.Parameter, wanted: bool) -> None:

@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import SupportsFloat, cast
 
 from capabilities.rules.times import parse_span_seconds
-from deployments.lifecycle.chain.rules import parse_after_options
-from deployments.spec.ensemble.text.command import SHOWN_CHARS, ShellOperatorError, split_plain_command
-from deployments.spec.formats.repository import is_repository_address
+from deployments.chains.rules import parse_after_options
+from deployments.ensemble.text.command import SHOWN_CHARS, ShellOperatorError, split_plain_command
+from deployments.formats.repository import is_repository_address
 from dmsweb.client.errors import InvalidArgument
 from dmsweb.client.job import Job
 from dmsweb.client.job_array import JobArray

@@ -4,11 +4,11 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from capabilities.rules.refusal import Refusal
-from deployments.operations.array.rules.progress import format_task_counts
+from deployments.arrays.rules.progress import format_task_counts
 from dmsweb.client import answers
 from dmsweb.client.retry import retry_while_unreachable
 from dmsweb.client.session import SiteSession
-lazy from deployments.operations.array.rules.tasks import ArrayTaskSet
+lazy from deployments.arrays.rules.tasks import ArrayTaskSet
 
 INFO: Final = "/dms/node/deployment/info/array"
 PAGE: Final = 1_000

@@ -8,7 +8,7 @@ from http import HTTPStatus
 from capabilities.rules.backoff import compute_backoff_s
 from capabilities.rules.legacy_text import is_unavailable_log_notice
 from capabilities.rules.refusal import Refusal
-from deployments.access.logs.frames import NOTICE, Frame
+from deployments.logs.rules.frames import NOTICE, Frame
 from dmsweb.client import answers
 from dmsweb.client.errors import SiteRefusal
 from dmsweb.client.instances import UNENDED, build_log_path, format_machine_name

@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import Any, Literal, NoReturn, Self, TypedDict, Unpack, overload
 
 from capabilities.rules.refusal import Refusal
+from deployments.ensemble.parse import has_schedule
+from deployments.ensemble.text.shorthand import ShorthandError
+from deployments.formats.answers import RIGHTS_PATH
 from deployments.rules.states import UNFINISHED
-from deployments.spec.ensemble.parse import has_schedule
-from deployments.spec.ensemble.text.shorthand import ShorthandError
-from deployments.spec.formats.answers import RIGHTS_PATH
 from dmsweb.client import answers, arguments
 from dmsweb.client.api_session import ApiSession
 from dmsweb.client.arguments import Awaited, Command, Duration, Grid, StrPath, list_texts
@@ -20,23 +20,23 @@ from dmsweb.client.arrays import build_array_fields, fetch_array_info
 from dmsweb.client.callbacks import CallbackReporter, Progress
 from dmsweb.client.comparison import Comparison, Goal, fetch_comparison
 from dmsweb.client.errors import InvalidArgument, add_hints_to_refusals
-from dmsweb.client.files.compose import ComposeFiles
-from dmsweb.client.files.results.mapping import ResultMapping
-from dmsweb.client.files.source import finish_ensemble_text, read_project_files
-from dmsweb.client.files.uploads import Uploads
 from dmsweb.client.job import Job
 from dmsweb.client.job_array import JobArray
 from dmsweb.client.machines import Machine, fetch_machines
-from dmsweb.client.script.script_run import ScriptOptions, ScriptRun
+from dmsweb.client.results.mapping import ResultMapping
+from dmsweb.client.scripts.script_run import ScriptOptions, ScriptRun
 from dmsweb.client.single_task import (
     DISK,
     SingleTask,
 )
 from dmsweb.client.submission import DeploymentOptions, Submitter
 from dmsweb.client.task_preparation import Rerun, TaskInputs, prepare_task
+from dmsweb.client.uploads.compose import ComposeFiles
+from dmsweb.client.uploads.source import finish_ensemble_text, read_project_files
+from dmsweb.client.uploads.uploads import Uploads
 from dmsweb.client.volumes.sync import SyncEndpoints, SyncResult, sync_volume
 from dmsweb.home import Home
-from node.capability.rules.money import ABOVE_LIMIT
+from node.profile.rules.money import ABOVE_LIMIT
 
 
 class RunOptions(TypedDict, total=False):

@@ -10,7 +10,7 @@ from urllib.parse import urlencode
 from dmsweb.client import answers
 from dmsweb.client.job import Job
 from dmsweb.client.rerun.previous_job import encode_folder
-from dmsweb.client.script.project import LocalTree
+from dmsweb.client.scripts.project import LocalTree
 from dmsweb.client.session import SiteSession
 
 Goal = Literal["lowest", "highest"]

@@ -4,12 +4,12 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from capabilities.config.numbers import NUMBERS
-from deployments.spec.ensemble.problems import ProblemReport
-from deployments.spec.ensemble.text.placeholders import SECRET_DELIMITERS
-from deployments.spec.ensemble.text.shorthand import ShorthandError
-from deployments.spec.ensemble.text.source import decode_source, read_source_file
-from deployments.spec.translate.project.dotenv import DotenvSyntaxError, read_dotenv
-from deployments.spec.translate.project.interpolation import chain_variables
+from deployments.compose.project.dotenv import DotenvSyntaxError, read_dotenv
+from deployments.compose.project.interpolation import chain_variables
+from deployments.ensemble.problems import ProblemReport
+from deployments.ensemble.text.placeholders import SECRET_DELIMITERS
+from deployments.ensemble.text.shorthand import ShorthandError
+from deployments.ensemble.text.source import decode_source, read_source_file
 
 
 class EnvFileError(ValueError):

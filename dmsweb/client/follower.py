@@ -16,7 +16,7 @@ from functools import partial
 from typing import TypedDict
 
 from capabilities.rules.refusal import Refusal
-from deployments.access.logs.frames import NOTICE
+from deployments.logs.rules.frames import NOTICE
 from deployments.rules.progress import ProgressKind
 from deployments.rules.states import RUNNING, TERMINAL, UPDATING
 from dmsweb.client import answers

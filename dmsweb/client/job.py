@@ -12,8 +12,6 @@ from deployments.rules.outcomes import Outcome
 from deployments.rules.states import FAILED, TERMINAL, AllocationStatus
 from dmsweb.client import answers
 from dmsweb.client.errors import InvalidArgument, JobFailed, WaitTimeout, add_hints_to_refusals
-from dmsweb.client.files.results.downloader import ResultsDownloader, fetch_copy_notice
-from dmsweb.client.files.results.mapping import ResultMapping
 from dmsweb.client.history.jobs import find_job
 from dmsweb.client.instances import (
     choose_instance,
@@ -25,6 +23,8 @@ from dmsweb.client.job_code import FetchedCode, fetch_code, format_code_differen
 from dmsweb.client.job_resources import fetch_job_use, fetch_newest_results
 from dmsweb.client.logs import follow_log_lines, read_log_lines
 from dmsweb.client.metrics import fetch_metrics
+from dmsweb.client.results.downloader import ResultsDownloader, fetch_copy_notice
+from dmsweb.client.results.mapping import ResultMapping
 from dmsweb.client.session import SiteSession
 from dmsweb.client.time_limit import compute_deadline, limit_requests
 from dmsweb.client.waiting import wait_until_settled, watch_site

@@ -17,10 +17,10 @@ from dmsweb.client.arrays import (
     format_array_progress,
 )
 from dmsweb.client.errors import JobFailed, WaitTimeout
-from dmsweb.client.files.task_folders import TaskFolders
 from dmsweb.client.job import Job
 from dmsweb.client.session import SiteSession
 from dmsweb.client.time_limit import compute_deadline, limit_requests
+from dmsweb.client.uploads.task_folders import TaskFolders
 from dmsweb.client.waiting import watch_site
 from node.pages.rules.states import get_state_label
 

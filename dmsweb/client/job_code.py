@@ -9,12 +9,12 @@ from pathlib import Path
 
 from capabilities.rules.product import DMS, ROOT
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.archives import InvalidArchiveError, open_chunk_stream
-from deployments.spec.formats.entries import describe_link_escape
+from deployments.formats.archives import InvalidArchiveError, open_chunk_stream
+from deployments.formats.entries import describe_link_escape
 from dmsweb.client import answers
 from dmsweb.client.session import SiteSession
-from workers.storage.browse.tree import FOLDER, FileOperationError, Tree
-from workers.storage.browse.unpacker import Unpacker, UnpackOptions
+from workers.browse.tree import FOLDER, FileOperationError, Tree
+from workers.browse.unpacker import Unpacker, UnpackOptions
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,11 +13,11 @@ lazy from dotenv.main import resolve_variables
 lazy from dotenv.parser import parse_stream
 
 from capabilities.rules.variables import drop_variables
-from deployments.spec.formats.compose_names import DOTENV
+from deployments.compose.file_names import DOTENV
 from dmsweb.client.errors import InvalidArgument
 from dmsweb.client.session import SiteSession
 from dmsweb.client.single_task import SingleTask
-from node.machine.rules.executors import get_abilities
+from node.machines.rules.executors import get_abilities
 
 _VARIABLE_NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,79}")
 

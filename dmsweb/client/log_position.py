@@ -4,10 +4,10 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import UTC, datetime
 
-from deployments.access.logs.cursor import MARK_NS, Cursor, UnreadFilter
-from deployments.access.logs.frames import NOTICE, TEXT, Frame
-from deployments.access.logs.query import to_epoch_ns
-from deployments.access.logs.text import LogPiece
+from deployments.logs.rules.cursor import MARK_NS, Cursor, UnreadFilter
+from deployments.logs.rules.frames import NOTICE, TEXT, Frame
+from deployments.logs.rules.query import to_epoch_ns
+from deployments.logs.rules.text import LogPiece
 
 STAMP = re.compile(rb"^(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z) ", re.MULTILINE)
 STAMP_BYTES = len("2026-01-31T12:00:00.000000Z ")

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Iterator, Mapping
 
-from deployments.access.logs.frames import NOTICE, TEXT, Frame
+from deployments.logs.rules.frames import NOTICE, TEXT, Frame
 from dmsweb.client.attempt_log import format_notice
 from dmsweb.client.follower import (
     DeploymentFollower,

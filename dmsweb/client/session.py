@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
 from capabilities.rules.refusal import Refusal
-from deployments.access.logs.frames import Frame
-from deployments.access.open.rules import WAKING
+from deployments.addresses.rules import WAKING
+from deployments.logs.rules.frames import Frame
 from dmsweb.client import answers
 
 if TYPE_CHECKING:

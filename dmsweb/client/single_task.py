@@ -7,21 +7,21 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from deployments.spec.ensemble.choices import FREE, LIMIT, OFFER
-from deployments.spec.ensemble.job_defaults import SINGLE_JOB_NAME, add_job_variables, derive_job_name
-from deployments.spec.ensemble.text.gpu_shorthand import RAM_WITH_GPU, parse_gpus
-from deployments.spec.ensemble.text.shorthand import (
+from deployments.ensemble.choices import FREE, LIMIT, OFFER
+from deployments.ensemble.job_defaults import SINGLE_JOB_NAME, add_job_variables, derive_job_name
+from deployments.ensemble.text.gpu_shorthand import RAM_WITH_GPU, parse_gpus
+from deployments.ensemble.text.shorthand import (
     ShorthandError,
     parse_port_shorthand,
     parse_volume_shorthand,
 )
-from deployments.spec.ensemble.workload.python import PYTHON, PythonEnvironment
-from deployments.spec.formats.input_report import REPORT_VARIABLE
-from dmsweb.client.files.repository import RepositoryUpload
-from dmsweb.client.files.selection.upload import SelectedUpload, UploadOptions
-from dmsweb.client.files.upload import upload_or_fetch_folder
+from deployments.ensemble.workload.python import PYTHON, PythonEnvironment
+from deployments.formats.input_report import REPORT_VARIABLE
+from dmsweb.client.selection.upload import SelectedUpload, UploadOptions
 from dmsweb.client.session import SiteSession
-from node.machine.rules.executors import get_abilities
+from dmsweb.client.uploads.repository import RepositoryUpload
+from dmsweb.client.uploads.upload import upload_or_fetch_folder
+from node.machines.rules.executors import get_abilities
 
 NODE: Final = "here"
 # The working directory of the command, if a folder was uploaded. A sandbox always has this one.

@@ -8,8 +8,8 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.client import answers
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 from dmsweb.client.session import SiteSession
-from node.capability.rules.money import ABOVE_LIMIT
-lazy from deployments.spec.ensemble.parse import parse_ensemble
+from node.profile.rules.money import ABOVE_LIMIT
+lazy from deployments.ensemble.parse import parse_ensemble
 
 PRICE: Final = "/dms/node/deployment/price"
 

@@ -7,13 +7,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from capabilities.rules.refusal import Refusal
-from deployments.spec.ensemble.job_defaults import RUN_FOLDER
+from deployments.ensemble.job_defaults import RUN_FOLDER
 from dmsweb.client import answers
 from dmsweb.client.errors import InvalidArgument
-from dmsweb.client.files.repository import RepositoryUpload
-from dmsweb.client.files.results.mapping import ResultMapping
-from dmsweb.client.files.selection.upload import SelectedUpload, UploadOptions
-from dmsweb.client.files.upload import prepare_upload
 from dmsweb.client.history.database import open_history
 from dmsweb.client.history.jobs import JobRecord, save_job
 from dmsweb.client.job_secrets import add_secrets, read_secret_values
@@ -28,8 +24,10 @@ from dmsweb.client.rerun.previous_job import (
     find_array_to_continue,
     find_job_to_continue,
 )
-from dmsweb.client.script.script_run import ScriptRun
-from dmsweb.client.script.submission import Kind, ScriptSubmission
+from dmsweb.client.results.mapping import ResultMapping
+from dmsweb.client.scripts.script_run import ScriptRun
+from dmsweb.client.scripts.submission import Kind, ScriptSubmission
+from dmsweb.client.selection.upload import SelectedUpload, UploadOptions
 from dmsweb.client.session import SiteSession
 from dmsweb.client.single_task import (
     SingleTask,
@@ -38,7 +36,9 @@ from dmsweb.client.single_task import (
 )
 from dmsweb.client.site_release import require_current_site
 from dmsweb.client.submission import DeploymentOptions, Submitter, require_valid_ensemble
-lazy from deployments.operations.array.rules.grid import ParameterGrid
+from dmsweb.client.uploads.repository import RepositoryUpload
+from dmsweb.client.uploads.upload import prepare_upload
+lazy from deployments.arrays.rules.grid import ParameterGrid
 
 
 @dataclass(frozen=True, slots=True)

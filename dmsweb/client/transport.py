@@ -21,8 +21,8 @@ from urllib3.util import Url, parse_url
 from capabilities.rules.certificate_pins import build_pinned_context, split_pinned_link
 from capabilities.rules.product import CLIENT_ONLY, DMS, MANAGE
 from capabilities.rules.refusal import Refusal
-from deployments.access.logs import frames
-from deployments.access.logs.frames import Frame
+from deployments.logs.rules import frames
+from deployments.logs.rules.frames import Frame
 from dmsweb.client.connections import (
     CERTIFICATE_UNTRUSTED,
     CHUNK_BYTES,

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.rules.product import ROOT
+from capabilities.rules.statements import list_statement_modules
 from dmsweb.cli.help.table import COMMANDS, NOUNS, SERVER_COMMANDS
 
 PACKAGE_FOLDER: Final = Path(__file__).resolve().parents[1]
@@ -101,10 +102,8 @@ def list_entry_modules() -> list[str]:
     targets += [target for noun in NOUNS.values() for target in (noun.own, noun.listing) if target]
     commands = {f"dmsweb.cli.{target.partition(':')[0]}" for target in targets}
     api = {f"dmsweb.client.{file.stem}" for file in (PACKAGE_FOLDER / "client").glob("[a-z]*.py")}
-    # `show` finds these by their folder, so no import leads to all of them.
-    statements = {
-        f"deployments.statements.{file.stem}" for file in ROOT.glob("deployments/statements/[a-z]*.py")
-    }
+    # `show` finds these by their names, so no import leads to all of them.
+    statements = list_statement_modules("deployments")
     return sorted({"dmsweb.__main__", "dmsweb.cli.main", *commands, *api, *statements})
 
 

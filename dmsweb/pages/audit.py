@@ -19,7 +19,7 @@ from capabilities.models import AuditEntry, AuditSeal, Identity
 from capabilities.rules.legacy_text import is_session_end
 from capabilities.selectors import list_visible_audit_entries
 from capabilities.services import is_root
-from deployments.access.exec.services import EXEC
+from deployments.exec.services import EXEC
 from deployments.models import Deployment
 from dmsweb.pages.sentences import Span, SpanResolver, build_audit_sentence, build_session_sentence
 from node.models import Node, Peer

@@ -152,7 +152,7 @@ def _render_page(request: HttpRequest, **extra_context: Any) -> HttpResponse:
         did__in=[did for did, name in names.items() if name == INVITATION_NAME]
     )
     context["invitation_ends"] = dict(invited.values_list("did", "expires_at"))
-    return render(request, "capabilities/page.html", context)
+    return render(request, "permissions/page.html", context)
 
 
 def _build_anchor_context(

@@ -14,7 +14,7 @@ from dmsweb.pages.navigation import build_navigation
 from node.hosts.rules.lease import get_own_leader_term
 from node.hosts.selectors import get_leader_node
 from node.models import Node
-from node.notice.selectors import list_unread_notices
+from node.notices.selectors import list_unread_notices
 from node.pages.rules.formats import format_time_span
 from node.selectors import get_own_site_name
 from node.workers.selectors import WITHOUT_WORKER, compute_node_state, measure_periodic_delay_s

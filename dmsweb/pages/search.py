@@ -15,12 +15,12 @@ from django.views.decorators.http import require_safe
 
 from capabilities.caller import get_caller_identity
 from capabilities.models import Identity, Token
-from deployments.lifecycle.array_selectors import arrays_visible_to
-from deployments.operations.schedule.selectors import list_schedules
+from deployments.arrays.selectors import arrays_visible_to
+from deployments.formats.bundle import MANAGED_VOLUMES
+from deployments.schedules.selectors import list_schedules
+from deployments.secrets.selectors import secrets_visible_to
 from deployments.selectors import list_deployments
-from deployments.spec.formats.bundle import MANAGED_VOLUMES
-from deployments.storage.secret.selectors import secrets_visible_to
-from deployments.storage.volume.selectors import volumes_visible_to
+from deployments.volumes.selectors import volumes_visible_to
 from dmsweb.accounts.models import User
 from dmsweb.pages.admin.ports import is_port_in_use
 from dmsweb.pages.navigation import DEPLOYMENTS, build_navigation

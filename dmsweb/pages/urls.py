@@ -2,16 +2,16 @@
 
 from django.urls import include, path
 
-from deployments.pages.quota import quota_page
-from deployments.placement.consent.views import work_places
-from deployments.placement.price.views import price_limit
-from deployments.remote.lending.views import clean_up_after_site, lending
+from deployments.consent.views import work_places
+from deployments.costs.views.prices import price_limit
+from deployments.lending.views import clean_up_after_site, lending
+from deployments.quotas.views import quota_page
 from dmsweb.accounts import views as people
 from dmsweb.accounts.device.views import device
 from dmsweb.accounts.token import views as token
+from dmsweb.addresses.views import open_name, open_port, publish_port, tls_allowed
 from dmsweb.client_package.views import download_client_wheel, show_client_setup
 from dmsweb.pages import audit, caps, search, vanished, views
-from dmsweb.proxy.views import open_name, open_port, publish_port, tls_allowed
 
 urlpatterns = [
     path("", views.overview, name="overview"),

@@ -10,11 +10,14 @@ from django.views.decorators.http import require_safe
 
 from capabilities.caller import get_caller_identity
 from capabilities.people.join_requests import list_managed_join_requests
-from deployments.lifecycle.array_selectors import arrays_visible_to
-from deployments.lifecycle.chain.visibility import reveal_predecessors
+from deployments.arrays.pages.lines import ArrayLine, count_arrays_by_state, list_array_lines
+from deployments.arrays.selectors import arrays_visible_to
+from deployments.chains.visibility import reveal_predecessors
+from deployments.lending.views import build_lending_banner
+from deployments.machines.messages import PoolRequest
+from deployments.machines.views import load_visible_pool
 from deployments.models import EXPECTED_TO_RUN, PAUSED, Array, Deployment, DeploymentEvent
 from deployments.pages.actions.rows import build_row_actions
-from deployments.pages.arrays.lines import ArrayLine, count_arrays_by_state, list_array_lines
 from deployments.pages.listing import (
     DeploymentRow,
     build_deployment_rows,
@@ -22,18 +25,15 @@ from deployments.pages.listing import (
     load_row_progress,
     select_list_columns,
 )
-from deployments.pages.quota import build_quota_meters
-from deployments.pages.rules.repetitions import drop_repeated_events
-from deployments.placement.pool.messages import PoolRequest
-from deployments.placement.pool.views import load_visible_pool
-from deployments.remote.lending.views import build_lending_banner
+from deployments.quotas.views import build_quota_meters
 from deployments.rules import states
+from deployments.rules.repetitions import drop_repeated_events
 from deployments.selectors import list_deployments, list_latest_events
 from deployments.views import INFO, LIST, NEW
 from dmsweb.accounts.roles import get_role_name, load_role_lapse
 from dmsweb.pages.context import build_status_bar_context, find_serving_node
 from node.actors import invocation
-from node.machine.selectors import build_node_meters
+from node.machines.selectors import build_node_meters
 from node.selectors import SEES_NODES, node_events_visible_to
 from node.workers.selectors import compute_node_state
 

@@ -21,8 +21,13 @@ from django.utils import timezone
 from capabilities.people.models import RoleHolding
 from capabilities.rules.refusal import Refusal
 from capabilities.selectors import get_site_context
-from deployments.lifecycle.version.pending_work import list_pending_work
-from deployments.lifecycle.version.selectors import find_readable_ensemble
+from deployments.bids.services.rounds import REQUEST
+from deployments.consent.rules import Machines
+from deployments.consent.selectors import resolve_allowed_sites
+from deployments.ensemble.parse import parse_ensemble
+from deployments.ensemble.replica_expansion import list_shared_writer_warnings
+from deployments.images.rules import OWN
+from deployments.images.selectors import list_instance_images
 from deployments.models import (
     Allocation,
     Deployment,
@@ -34,23 +39,18 @@ from deployments.models import (
     Version,
     WebAddress,
 )
-from deployments.placement.bids.services.rounds import REQUEST
-from deployments.placement.consent.rules import Machines
-from deployments.placement.consent.selectors import resolve_allowed_sites
 from deployments.rules.ports import close_ports
 from deployments.rules.states import UNFINISHED
-from deployments.spec.ensemble.parse import parse_ensemble
-from deployments.spec.ensemble.replica_expansion import list_shared_writer_warnings
-from deployments.storage.image.rules import OWN
-from deployments.storage.image.selectors import list_instance_images
-from deployments.storage.secret.rules.masking import can_mask
-from deployments.storage.secret.services import add_registry_logins, unseal_stored_secret
-from deployments.storage.volume.external import list_missing_external_volumes
+from deployments.secrets.rules.masking import can_mask
+from deployments.secrets.services import add_registry_logins, unseal_stored_secret
+from deployments.versions.pending_work import list_pending_work
+from deployments.versions.selectors import find_readable_ensemble
+from deployments.volumes.external import list_missing_external_volumes
 from dmsweb.accounts.models import ApiToken, User
 from dmsweb.home import Home, write_private
 from dmsweb.launch.doctor.upgrade import NOTE, list_upgrade_steps_since
-from node.allowance.rules import PUBLIC_PORTS, build_image_allowance, has_allowance
-from node.image.rules import resolve_image_ids
+from node.allowances.rules import PUBLIC_PORTS, build_image_allowance, has_allowance
+from node.images.rules import resolve_image_ids
 from node.models import Allowance, Image, LoggerSettings, Node, Peer, SiteSettings, Volume
 from node.peers.selectors.agreements import list_sites_allowing
 from node.peers.services.network import has_libp2p_only_peer

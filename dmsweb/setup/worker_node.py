@@ -30,8 +30,8 @@ from dmsweb.setup import hosts
 from dmsweb.setup.steps import create_node_row, ensure_local_token, ensure_node_key, validate_broker_url
 from node.actors.registry import Call
 from node.hosts.services import remove_host, require_not_leader, require_other_key_holder
-from node.machine.services import onboarding
-from node.machine.services.hardware import record_node_event
+from node.machines.services import onboarding
+from node.machines.services.hardware import record_node_event
 from node.models import Node, ServiceCertificate
 from node.selectors import host_node
 from node.statements.presence import MachineLeftSite

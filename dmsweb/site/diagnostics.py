@@ -21,7 +21,7 @@ from capabilities.rules.hosts import is_loopback_host
 from capabilities.rules.refusal import Refusal
 from dmsweb.accounts.mail import build_mail_connection, resolve_mail_sender
 from dmsweb.accounts.openid.adapter import fetch_provider_json
-from dmsweb.accounts.openid.rules.discovery import (
+from dmsweb.accounts.rules.discovery import (
     UntrustedProviderError,
     build_discovery_url,
     validate_discovery_document,

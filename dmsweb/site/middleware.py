@@ -12,9 +12,9 @@ from django.conf import settings
 from uvicorn.middleware.proxy_headers import ProxyHeadersMiddleware
 
 from capabilities.rules.hosts import is_loopback_host
+from dmsweb.addresses.domains import PUBLIC_NAMES
+from dmsweb.addresses.rules.hosts import split_host_header
 from dmsweb.api.limits import Application, Receive, Scope, Send
-from dmsweb.proxy.domains import PUBLIC_NAMES
-from dmsweb.proxy.rules.hosts import split_host_header
 
 HOST_ONLY = b"__Host-"
 

@@ -8,13 +8,13 @@ from django.db import transaction
 
 from capabilities.key import custody
 from capabilities.rules.refusal import Reason, Refusal
-from dmsweb.proxy.rules.hosts import find_service_name_in_host, split_host_header
+from dmsweb.addresses.rules.hosts import find_service_name_in_host, split_host_header
 from dmsweb.site.rules import validate_site_setting
 from dmsweb.site.values import PURPOSE, SETTINGS, EffectiveSettings, SettingValue, is_set_by_environment
 from node.actors.registry import Call
-from node.capability.services import capability_set
 from node.models import Node, SiteSettings
 from node.peers.services.endpoint import reload_endpoint
+from node.profile.services import capability_set
 from node.site.rules import PublicNames, extract_address_host
 from node.site.selectors import load_site_settings
 

@@ -17,8 +17,8 @@ from dmsweb.accounts.openid.provider import PROVIDER
 from dmsweb.site.behaviors import GET, SET, SiteSettingsResponse
 from dmsweb.site.diagnostics import SettingsFinding
 from dmsweb.site.forms import SECTIONS, FirstRunForm, SettingsSectionForm
-from node.machine.forms import OnboardForm
-from node.machine.views import ONBOARD, flash_offer_notes
+from node.machines.forms import OnboardForm
+from node.machines.views import ONBOARD, flash_offer_notes
 from node.models import Node
 from node.pages.requests import invoke_as_user, invoke_as_user_typed, require_page_capabilities
 from node.selectors import host_node

@@ -20,10 +20,10 @@ from django.db import DatabaseError
 from pydantic import ValidationError
 
 from capabilities.rules.refusal import Refusal
-from deployments.lifecycle.allocation.logs import DOWNLOADS
-from deployments.spec.formats.bundle import encode_chunk_frames
-from deployments.storage.files.messages import PartNames
-from deployments.storage.files.site_downloads import (
+from deployments.formats.bundle import encode_chunk_frames
+from deployments.logs.responses import DOWNLOADS
+from deployments.uploads.messages import PartNames
+from deployments.uploads.site_downloads import (
     find_download_rate_limit,
     find_download_refusal,
     parse_download_ticket,

@@ -14,13 +14,13 @@ from capabilities.models import Identity
 from capabilities.people.services import list_team_ids
 from capabilities.rules.refusal import Refusal
 from capabilities.services import can_see_all_deployments
-from deployments.billing.cost.services.contracts import LIVE as COSTS
-from deployments.lifecycle.array_selectors import arrays_visible_to
+from deployments.arrays.selectors import arrays_visible_to
+from deployments.costs.services.contracts import LIVE as COSTS
 from deployments.remote.services.received_requests import RECEIVED_REQUESTS_GROUP
 from deployments.selectors import visible_to
 from dmsweb.sockets.access import authenticate_socket
 from dmsweb.sockets.watch import AccessWatchMixin
-from node.notice.selectors import format_notices_group
+from node.notices.selectors import format_notices_group
 from node.selectors import nodes_visible_to
 
 logger = logging.getLogger(__name__)

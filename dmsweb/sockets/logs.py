@@ -15,10 +15,10 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.connections import close_database_connection
 from capabilities.rules.refusal import Refusal
-from deployments.access.logs.query import LogQuery, parse_log_query
-from deployments.access.worker_interfaces import WORKER_INTERFACES
-from deployments.lifecycle.allocation.logs import FOLLOWERS, build_log_access_check
+from deployments.logs.responses import FOLLOWERS, build_log_access_check
+from deployments.logs.rules.query import LogQuery, parse_log_query
 from deployments.selectors import find_instance_key
+from deployments.worker_interfaces import WORKER_INTERFACES
 from dmsweb.sockets.access import authenticate_socket
 from dmsweb.sockets.watch import AccessWatchMixin, build_access_recheck
 
@@ -45,7 +45,7 @@ def parse_follow_query(params: dict[str, str]) -> LogQuery:
 class LogConsumer(AccessWatchMixin, AsyncJsonWebsocketConsumer):  # type: ignore[misc]
     """The socket that sends {"text"} as the log grows and {"end": true} at its end.
 
-    `deployments.access.logs.query` describes the parameters of the address.
+    `deployments.logs.rules.query` describes the parameters of the address.
     """
 
     async def connect(self) -> None:

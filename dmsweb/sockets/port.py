@@ -1,7 +1,7 @@
 """The WebSocket of one connection to a TCP port of an allocation, opened with a ticket of /dms/node/deployment/open.
 
 The first message from the site is `{"opened": {"window": bytes}}`, or `{"error": {problem}}`. The messages after it are
-those of `workers.streams.connection.transport`.
+those of `workers.addresses.transport`.
 """
 
 import asyncio
@@ -16,16 +16,16 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.supplies import Holder
-from deployments.access.open.services import CONNECTIONS, PortTicket, find_port_refusal, parse_port_ticket
-from deployments.lifecycle.allocation.selectors import load_supply_holder
+from deployments.addresses.services import CONNECTIONS, PortTicket, find_port_refusal, parse_port_ticket
+from deployments.allocations.selectors import load_supply_holder
 from deployments.models import Allocation
-from dmsweb.proxy.meter import METER
+from dmsweb.addresses.meter import METER
 from dmsweb.sockets.access import PeerSiteAccess, UserAccess, authenticate_socket, read_ticket_header
 from dmsweb.sockets.watch import ACCESS_ENDED, AccessWatchMixin, build_access_recheck
-from workers.streams.connection.replicas import ReplicaConnector, connect_to_instance, get_service_port
-from workers.streams.connection.source import Connected, Factory
-from workers.streams.connection.streams import StreamPair, StreamPairProtocol, splice
-from workers.streams.connection.transport import CarriedTransport
+from workers.addresses.replicas import ReplicaConnector, connect_to_instance, get_service_port
+from workers.addresses.source import Connected, Factory
+from workers.addresses.streams import StreamPair, StreamPairProtocol, splice
+from workers.addresses.transport import CarriedTransport
 
 ENDED, REFUSED = 1000, 4403
 CLOSED = (1000, 1001)  # codes of a client that has closed the socket itself

@@ -32,20 +32,20 @@ from django.db import connections
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.access.exec.messages import SIZE_MAX
-from deployments.access.exec.selectors import AllocationEndedError, find_stop_reason
-from deployments.access.exec.services import (
+from deployments.exec.checks import find_exec_refusal, is_ssh_login_revoked
+from deployments.exec.messages import SIZE_MAX
+from deployments.exec.selectors import AllocationEndedError, find_stop_reason
+from deployments.exec.services import (
     build_session_command,
     close_exec_session,
     find_ticket_site,
     open_exec_session,
     record_exec_progress,
 )
-from deployments.access.exec.ssh_logins import mark_command, remember_ssh_login
-from deployments.access.worker_interfaces import WORKER_INTERFACES, OpenFailedError, Terminal
-from deployments.entry.checks import find_exec_refusal, is_ssh_login_revoked
-from deployments.remote.lending.transfer_rate import GuestRateLimit
-from dmsweb.proxy.meter import METER
+from deployments.exec.ssh_logins import mark_command, remember_ssh_login
+from deployments.lending.transfer_rate import GuestRateLimit
+from deployments.worker_interfaces import WORKER_INTERFACES, OpenFailedError, Terminal
+from dmsweb.addresses.meter import METER
 from dmsweb.sockets.access import PeerSiteAccess, UserAccess, authenticate_socket
 from dmsweb.sockets.watch import build_access_recheck, cancel_when_access_ends
 

@@ -16,7 +16,7 @@ from django.db import DatabaseError
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.access.sharing.checks import AccessCheck
+from deployments.sharing.checks import AccessCheck
 from dmsweb.sockets.access import PeerSiteAccess, UserAccess
 from node.pages.live import format_account_group
 

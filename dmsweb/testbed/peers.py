@@ -11,7 +11,7 @@ from typing import Any
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.node.hosts import wait_for_leader
+from dmsweb.cli.machines.hosts import wait_for_leader
 from dmsweb.client.transport import Transport
 from dmsweb.home import Home
 from dmsweb.testbed import site as machine

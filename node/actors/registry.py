@@ -176,10 +176,10 @@ def behavior[Request: Message, Response: Message](
 
 
 def load_behaviors(package: str) -> None:
-    """Import each module of a package that is named `behaviors` or lies in a package of that name.
+    """Import each module of a package whose name ends in `behaviors`, or that lies in a package of that name.
 
     The import registers the behaviors, so a new module needs no other entry.
     """
     folder = Path(import_module(package).__path__[0])
-    for file in sorted((*folder.rglob("behaviors.py"), *folder.rglob("behaviors/[!_]*.py"))):
+    for file in sorted((*folder.rglob("*behaviors.py"), *folder.rglob("behaviors/[!_]*.py"))):
         import_module(".".join((package, *file.relative_to(folder).with_suffix("").parts)))

@@ -7,7 +7,7 @@ from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason
 from node.firewall.selectors import get_firewall_status, resolve_owner_egress
-from node.machine.rules.executors import get_abilities
+from node.machines.rules.executors import get_abilities
 from node.models import Node
 
 CHECK: Final = "firewall"

@@ -8,7 +8,7 @@ from django.conf import settings
 from django.db import connection
 
 from capabilities.rules.product import DMS
-from node.backup.rules.location import RepositoryKind, parse_repository_address
+from node.backups.rules.location import RepositoryKind, parse_repository_address
 from node.hosts.rules.survival import (
     DatabaseTopology,
     HostFacts,

@@ -10,10 +10,10 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from node.actors.registry import Call
 from node.hosts.selectors import is_host_present, list_hosts
-from node.machine.services.hardware import record_node_event
+from node.machines.services.hardware import record_node_event
 from node.models import Host, Leadership, Node
-from node.notice.rules.kinds import Kind
-from node.notice.services import notify_operators
+from node.notices.rules.kinds import Kind
+from node.notices.services import notify_operators
 from node.pages.live import publish_live_update
 from node.statements.presence import LeaderChosen, LeadershipTaken
 

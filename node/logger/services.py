@@ -14,7 +14,7 @@ from node.logger.rules.lines import LogOrigin
 from node.logger.rules.sender import SENDER
 from node.logger.rules.settings import LEVELS, LoggerConfig
 from node.logger.rules.spans import TRACES
-from node.machine.services.hardware import record_node_event
+from node.machines.services.hardware import record_node_event
 from node.models import LoggerSettings, Node
 from node.selectors import local_node
 from node.statements.settings import LoggerConfigured

@@ -48,7 +48,7 @@ def flash_success(request: HttpRequest, done: str, response: Mapping[str, Any]) 
     """Say on the next page that something is done; as a warning if the answer lists ways that stay open."""
     if remaining_access := response.get("Ways"):
         context = {"done": done.removesuffix("."), "ways": remaining_access}
-        messages.warning(request, render_to_string("capabilities/ways.html", context))
+        messages.warning(request, render_to_string("permissions/ways.html", context))
     else:
         messages.success(request, done)
 

@@ -19,7 +19,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import is_root
 from node.actors import invocation
 from node.firewall.selectors import compute_default_guest_reach
-from node.machine.selectors import WINDOWS
+from node.machines.selectors import WINDOWS
 from node.models import Outgoing, Peer, PeerEvent
 from node.pages.requests import flash_refusals, flash_success, invoke_as_user
 from node.pages.rules.formats import format_count

@@ -5,7 +5,7 @@ from enum import StrEnum
 from typing import Final
 
 from capabilities.rules.statements import Statement, statement
-from node.machine.rules.quantities import format_byte_size, format_cores
+from node.machines.rules.quantities import format_byte_size, format_cores
 from node.pages.rules.formats import format_count
 
 _ABILITIES: Final = {

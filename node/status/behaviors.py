@@ -11,17 +11,17 @@ from capabilities.token.rules.token_format import TokenListDocument
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
 from node.actors.rules.shapes import Shaped
-from node.capability.services import Located, describe_location_source, place_of
-from node.machine.rules.resources import ResourcesDocument
-from node.machine.services.hardware import load_hardware_facts
-from node.machine.services.ledger import ledger
+from node.machines.rules.resources import ResourcesDocument
+from node.machines.services.hardware import load_hardware_facts
+from node.machines.services.ledger import ledger
 from node.models import Node, Onboarding
-from node.network.admission import HELLO, STATUS
 from node.outside import OUTSIDE, Interface
+from node.p2p.admission import HELLO, STATUS
 from node.peers.rules.addresses import RecordDocument
 from node.peers.rules.endpoint import ADDRESS_MAX_LENGTH
 from node.peers.services.hello import handle_incoming_hello
 from node.peers.services.peers import list_own_addresses
+from node.profile.services import Located, describe_location_source, place_of
 from node.status.metrics import render_prometheus_metrics
 
 

@@ -14,10 +14,10 @@ from prometheus_client.registry import REGISTRY as COUNTED
 from prometheus_client.registry import Collector
 
 from node.logger.rules.sender import QUEUE
-from node.machine.rules.hardware import GpuUse
-from node.machine.rules.ledger import STORED
-from node.machine.services.gpus import read_gpu_states
-from node.machine.services.ledger import ledger
+from node.machines.rules.hardware import GpuUse
+from node.machines.rules.ledger import STORED
+from node.machines.services.gpus import read_gpu_states
+from node.machines.services.ledger import ledger
 from node.models import Node
 from node.selectors import find_latest_usage_sample, get_site_node
 from node.workers.selectors import measure_periodic_delay_s

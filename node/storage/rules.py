@@ -6,7 +6,7 @@ from enum import StrEnum
 from typing import Final
 
 from capabilities.rules.refusal import Refusal
-from node.backup.rules import location
+from node.backups.rules import location
 
 HOME: Final = "home"
 FORMS: Final = f"write {HOME}, /a/folder or s3:https://HOST/BUCKET"

@@ -6,7 +6,7 @@ from typing import Final
 from uuid import UUID
 
 from node.hosts.selectors import get_leader_node
-from node.machine.services.hardware import record_node_event
+from node.machines.services.hardware import record_node_event
 from node.models import Node, NodeEvent
 from node.statements.presence import MachineWasOffline
 from node.workers.selectors import NODE_LOST_TIMEOUT

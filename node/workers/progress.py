@@ -6,7 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from node.machine.rules.quantities import format_mebibytes
+from node.machines.rules.quantities import format_mebibytes
 
 REPORT_EVERY_S: Final = 1.0
 Reporter = Callable[[str], None]

@@ -21,8 +21,8 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import NS
 from capabilities.selectors import get_site_identity
 from node.actors.registry import Call
-from node.machine.services.hardware import record_node_event
-from node.machine.signals import capacity_freed
+from node.machines.services.hardware import record_node_event
+from node.machines.signals import capacity_freed
 from node.models import Host, Invitation, Node, ServiceCertificate
 from node.outside import OUTSIDE
 from node.pages.live import publish_live_update

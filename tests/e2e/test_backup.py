@@ -34,7 +34,7 @@ from tests.support.live.operations import (
 from tests.support.require import ROOT, require
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
-from workers.storage.files.store import BundleStore
+from workers.uploads.store import BundleStore
 
 SETTINGS = {
     "mail_host": "127.0.0.1",

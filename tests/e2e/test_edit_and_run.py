@@ -16,7 +16,7 @@ from tests.support.examples import get_search_length, get_search_seed
 from tests.support.require import require
 from tests.support.site import Site
 from workers.images.base import REFERENCE
-from workers.storage.files.inputs import KEPT_MIN_ENTRIES
+from workers.uploads.inputs import KEPT_MIN_ENTRIES
 
 # Prints what `list_files` returns.
 LIST = (

@@ -22,7 +22,7 @@ from tests.support.plain_django_site import PASSWORD
 from tests.support.require import ROOT, require
 from tests.support.services import find_free_port, wait_for
 from tests.support.wheel import parse_pip_list, read_locked_versions
-from workers.executors.docker.causes import find_engine_start_time
+from workers.docker.causes import find_engine_start_time
 
 pytestmark = pytest.mark.timeout(1800)
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import docker
 import pytest
 
-from node.volume.person_keys import derive_keeper_folder
+from node.volumes.person_keys import derive_keeper_folder
 from tests.e2e.browser import Visitor, log_in, open_window, run_chromium
 from tests.integration.docker_registry import push, run_registry
 from tests.support.engine import connect_to_engine

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from tests.support.require import require
 from tests.support.site import Site, running_site
-from workers.executors.docker.engine import INSTALL_HINT
+from workers.docker.engine import INSTALL_HINT
 
 
 def is_supervisor_alive(site: Site) -> bool:

@@ -17,7 +17,7 @@ import pytest
 from playwright.sync_api import expect
 
 from capabilities.rules.refusal import Refusal
-from deployments.access.subnet.clients.rules import CLIENT, NETWORK
+from deployments.networks.rules.clients import CLIENT, NETWORK
 from dmsweb.testbed.rules.plan import LAN_ROUTER
 from dmsweb.testbed.shell import run_ip_batch, run_program
 from dmsweb.testbed.state import require_running_testbed

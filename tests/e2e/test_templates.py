@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 from docker import DockerClient
 
-from deployments.spec.template.library import load_templates
-from deployments.spec.template.rules import FOLDER, render_template
+from deployments.app_templates.library import load_templates
+from deployments.app_templates.rules import FOLDER, render_template
 from tests.support.apps.image import Image
 from tests.support.apps.uses import PASSWORD, SECRET_NAME, USES, Pages, Use
 from tests.support.engine import connect_to_engine

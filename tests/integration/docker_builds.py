@@ -8,14 +8,14 @@ from typing import Any
 import pytest
 from docker import DockerClient
 
-from deployments.storage.image.rules import derive_image_name
-from dmsweb.client.files.scan import scan_into_bundle
+from deployments.images.rules import derive_image_name
+from dmsweb.client.uploads.scan import scan_into_bundle
 from tests.integration.docker_rig import Rig
 from workers.executors.order import ExecutionRequest
 from workers.images.access import OWNER
 from workers.images.building.steps import compute_owner_label
-from workers.storage.files.context import BundleBuildContext
-from workers.storage.files.store import BundleStore
+from workers.uploads.context import BundleBuildContext
+from workers.uploads.store import BundleStore
 
 
 class Build:

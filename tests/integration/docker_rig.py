@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 from docker import DockerClient
 
-from deployments.spec.ensemble.workload.model import Workload
+from deployments.ensemble.workload.model import Workload
 from tests.support import services
+from workers.docker.engine import Engine
+from workers.docker.executor import DockerExecutor
 from workers.executors.base import Execution, ExecutionState, ExecutorError
-from workers.executors.docker.engine import Engine
-from workers.executors.docker.executor import DockerExecutor
 from workers.executors.order import ExecutionRequest
 from workers.images.base import REFERENCE
 from workers.images.base_files import build_host_tools_layer

@@ -88,8 +88,8 @@ class Fight:
         from django.utils import timezone
 
         from capabilities.rules.refusal import Refusal
-        from node.machine.rules.resources import Resources
-        from node.machine.services.ledger import LedgerItem, commit
+        from node.machines.rules.resources import Resources
+        from node.machines.services.ledger import LedgerItem, commit
 
         try:
             granted = commit(
@@ -123,7 +123,7 @@ class Fight:
         from django.utils import timezone
 
         from capabilities.rules.refusal import Refusal
-        from node.machine.services import ledger
+        from node.machines.services import ledger
 
         for kind, *rest in steps:
             if kind == "commit":
@@ -140,7 +140,7 @@ class Fight:
 
     def settled(self) -> None:
         """At rest: no line without its ports, no port without its line."""
-        from node.machine.services.ledger import ledger
+        from node.machines.services.ledger import ledger
         from node.models import PortReservation, Reservation
 
         self.watch()

@@ -20,8 +20,8 @@ from tests.support.engine_machines import (
 )
 from tests.support.namespaces import MOCK_PORT, Mock
 from tests.support.require import require
-from workers.executors.docker.engine import Engine
-from workers.network.firewall import rules
+from workers.docker.engine import Engine
+from workers.firewall import rules
 
 OPEN, GUEST, SEALED = Egress(), Egress(Reach.INTERNET), Egress(Reach.NOTHING)
 SERVE = ("sh", "-c", "echo served >/tmp/index.html; exec httpd -f -p 80 -h /tmp")

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from capabilities.config.numbers import NUMBERS
-from deployments.spec.ensemble.workload.model import Workload
+from deployments.ensemble.workload.model import Workload
 from tests.support.services import wait_for
 from workers.executors.base import Execution, ExecutionState
 from workers.executors.order import ExecutionRequest

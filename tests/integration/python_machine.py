@@ -14,9 +14,9 @@ from tests.integration.docker_rig import Rig
 from tests.support.folders import write_files
 from tests.support.python_jobs import INDEX_SERVER, PYTHON, publish_wheel
 from tests.support.services import wait_for
+from workers.caches.folders import get_cache_folder
 from workers.executors.base import ExecutionState, ExecutorError
 from workers.executors.order import Mount
-from workers.storage.cache.folders import get_cache_folder
 
 INDEX_URL = "http://index:8000"
 

@@ -20,7 +20,7 @@ def main(rounds: int) -> None:
     from capabilities.rules.refusal import Refusal
     from deployments.engine.advance import deployment_advance
     from deployments.models import Deployment
-    from deployments.placement.quota.services import set_quota
+    from deployments.quotas.services import set_quota
     from dmsweb.database.schema import migrate_if_needed
     from node.models import Reservation
     from node.outside import OUTSIDE

@@ -29,8 +29,8 @@ def main() -> None:
     from deployments.engine.advance import deployment_advance
     from deployments.models import Allocation
     from dmsweb.database.schema import migrate_if_needed
-    from node.machine.rules.resources import Resources
-    from node.machine.services import ledger
+    from node.machines.rules.resources import Resources
+    from node.machines.services import ledger
     from node.models import Reservation
     from node.outside import OUTSIDE
     from tests.support.deployments import factories

@@ -19,7 +19,7 @@ from tests.support.services import wait_for
 def main():
     from capabilities.services import ensure_user_identity
     from deployments.engine.advance import deployment_advance, lock_deployment
-    from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat
+    from deployments.machines.loss import handle_node_heartbeat
     from deployments.services.stop import request_deployment_stop
     from dmsweb.accounts.services import create_user
     from dmsweb.database.schema import migrate_if_needed

@@ -9,17 +9,17 @@ from typing import Any
 
 import pytest
 
-from deployments.access.worker_interfaces import ExecCommand, Terminal
-from deployments.rules.browsing import SCAN
+from deployments.browse.rules import SCAN
+from deployments.worker_interfaces import ExecCommand, Terminal
 from tests.integration.docker_rig import Rig
 from tests.integration.docker_rig import rig as rig  # noqa: PLC0414 - a fixture
 from tests.integration.process_site import process_bench
 from tests.support.require import require
 from tests.support.rotation import rotate
 from tests.support.services import wait_for
-from workers.executors.docker import browse
-from workers.executors.docker.browse import SidecarTerminal
-from workers.storage.browse.scanner import CHANGED, STABLE
+from workers.browse.scanner import CHANGED, STABLE
+from workers.docker import browse
+from workers.docker.browse import SidecarTerminal
 
 PREPARED = (
     "mkdir -p /tmp/out/empty; echo result > /tmp/out/a; chmod 640 /tmp/out/a; ln -s /tmp/out/a /tmp/out/way; "

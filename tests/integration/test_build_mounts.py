@@ -6,14 +6,14 @@ from pathlib import Path
 import pytest
 from docker import DockerClient
 
-from deployments.spec.formats.bundle import CACHES_VOLUME
+from deployments.formats.bundle import CACHES_VOLUME
 from tests.integration.docker_builds import Build
 from tests.integration.docker_rig import Rig
 from tests.support.executors.built_images import build_and_run
 from workers.executors.base import ExecutorError
 from workers.images.base import REFERENCE
 from workers.images.building import caches
-from workers.storage.volume.folders import scan_volume_folders
+from workers.volumes.folders import scan_volume_folders
 
 FILLS = f"FROM {REFERENCE}\nRUN --mount=type=cache,target=/c "
 

@@ -12,12 +12,12 @@ from docker import DockerClient
 
 from capabilities.config.numbers import NUMBERS
 from tests.integration.docker_rig import Rig
+from workers.docker.engine import Engine
 from workers.executors import registry
 from workers.executors.base import Cause, ExecutorError
-from workers.executors.docker.engine import Engine
 from workers.images import base as base_image
 from workers.images import base_files, pull
-from workers.network.names.tool import NetlinkTool
+from workers.networks.names.tool import NetlinkTool
 
 
 @pytest.fixture

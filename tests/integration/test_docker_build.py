@@ -7,13 +7,13 @@ from typing import Any
 import pytest
 from docker import DockerClient
 
-from deployments.storage.image.rules import BUILT
+from deployments.images.rules import BUILT
 from tests.integration.docker_builds import Build
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support.engine import is_podman
 from tests.support.executors.built_images import build_and_run
+from workers.docker.rules.container import BUILD_SUFFIX
 from workers.executors.base import Cause, ExecutorError
-from workers.executors.docker.rules.container import BUILD_SUFFIX
 from workers.images.base import REFERENCE
 from workers.images.checks import find_engine_image
 

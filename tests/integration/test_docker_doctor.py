@@ -10,7 +10,7 @@ import pytest
 from dmsweb.home import Home
 from tests.integration.docker_rig import wait_for
 from tests.support.require import ROOT
-from workers.executors.docker.self_test import run_trial_container
+from workers.docker.self_test import run_trial_container
 
 
 def list_trials(client, home):

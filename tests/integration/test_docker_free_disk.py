@@ -6,7 +6,7 @@ from deployments.models import Allocation
 from node.models import Onboarding
 from tests.support.executors.stepped_site import SteppedSite, get_allocation, make_container, site
 from tests.support.results import read_files
-from workers.remote.results import AllocationResults
+from workers.results.remote import AllocationResults
 from workers.runner.disks import enforce_disk_limit
 from workers.runner.free_disk import enforce_free_disk, measure_results
 

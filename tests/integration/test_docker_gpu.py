@@ -8,14 +8,14 @@ import pytest
 from docker import DockerClient
 
 from dmsweb.launch.doctor.containers import resolve_engine_socket
-from node.machine.rules import engines
+from node.machines.rules import engines
 from tests.integration.docker_rig import Rig, wait_for
 from tests.launcher.newer.running import ENGINE_VARIABLE
 from tests.support.engine import get_traits
 from tests.support.nvidia import UUIDS, emulate_driver
 from tests.support.require import require
+from workers.docker import nvidia
 from workers.executors.base import ExecutorError
-from workers.executors.docker import nvidia
 
 LOOK = """ls /dev | grep nvidia; cat /usr/local/nvidia/lib64/libcuda.so.1; echo; env | grep -e VISIBLE -e LIBRARY | sort
 echo > /dev/nvidia0 && echo written"""

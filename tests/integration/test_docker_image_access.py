@@ -14,7 +14,7 @@ from docker import DockerClient
 from docker.errors import APIError, NotFound
 from docker.utils import parse_repository_tag
 
-from deployments.storage.image.rules import PinnedImage
+from deployments.images.rules import PinnedImage
 from tests.integration.docker_builds import Build
 from tests.integration.docker_registry import (
     Registry,
@@ -24,8 +24,8 @@ from tests.integration.docker_registry import (
 )
 from tests.integration.docker_rig import Rig
 from tests.support.engine import is_podman
+from workers.docker.engine import Engine
 from workers.executors.base import Cause, ExecutorError
-from workers.executors.docker.engine import Engine
 from workers.executors.order import ExecutionRequest
 from workers.images import checks, marks, supply
 from workers.images.base import REFERENCE

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from tests.integration.docker_rig import Rig
-from workers.storage.cache.folders import get_cache_folder
+from workers.caches.folders import get_cache_folder
 
 # As programs do, it closes its files to other users.
 COUNT_RUNS = (

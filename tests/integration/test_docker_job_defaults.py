@@ -6,7 +6,7 @@ import psutil
 import pytest
 
 from tests.integration.docker_rig import Rig
-from workers.executors.docker.starting.thread_pools import list_thread_variables
+from workers.docker.starting.thread_pools import list_thread_variables
 
 COMPOSE = {"init": False, "keep_container": True}
 USE_HOME = 'mkdir "$HOME/.cache" && echo "$USER $(whoami) $(id -g) $HOME"'

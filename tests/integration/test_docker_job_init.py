@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 from docker import DockerClient
 
-from deployments.access.worker_interfaces import ExecCommand
-from deployments.rules.browsing import INTERRUPT
-from deployments.spec.formats.input_report import REPORT_VARIABLE, format_input_report
+from deployments.browse.rules import INTERRUPT
+from deployments.formats.input_report import REPORT_VARIABLE, format_input_report
+from deployments.worker_interfaces import ExecCommand
 from tests.integration.docker_rig import Rig, wait_for
 from workers.executors.base import Cause
 from workers.images.base import WITH_PYTHON

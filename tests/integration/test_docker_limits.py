@@ -15,9 +15,9 @@ import pytest
 
 from dmsweb.launch.doctor.containers import resolve_engine_socket
 from tests.integration.docker_rig import Rig
+from workers.docker.engine import Engine
+from workers.docker.executor import DockerExecutor
 from workers.executors.base import ExecutionState
-from workers.executors.docker.engine import Engine
-from workers.executors.docker.executor import DockerExecutor
 
 SOCKET = resolve_engine_socket()
 REFUSED = {

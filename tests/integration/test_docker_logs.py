@@ -9,16 +9,16 @@ from pathlib import Path
 
 import pytest
 
-from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import iter_raw_log_text
+from deployments.logs.rules.query import LogQuery
+from deployments.logs.rules.text import iter_raw_log_text
 from dmsweb.launch.doctor.containers import resolve_engine_socket
 from tests.integration.docker_registry import run_relay
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support.engine import skip_on_podman
 from tests.support.services import find_free_port
+from workers.docker.engine import Engine
+from workers.docker.executor import DockerExecutor
 from workers.executors.base import Cause, ExecutionState, ExecutorError
-from workers.executors.docker.engine import Engine
-from workers.executors.docker.executor import DockerExecutor
 
 SOCKET = Path(resolve_engine_socket())
 

@@ -14,12 +14,12 @@ from tests.integration.docker_rig import Rig, wait_for
 from tests.support import runner as run
 from tests.support.executors.stepped_site import SteppedSite, site
 from tests.support.services import find_free_port
+from workers.docker.rules import container
 from workers.executors.base import Cause, ExecutionState, ExecutorError
-from workers.executors.docker.rules import container
 from workers.executors.order import ExecutionRequest
 from workers.images import base
 from workers.images.base import REFERENCE
-from workers.network import bridges as network
+from workers.networks import bridges as network
 
 __all__ = ["site"]
 
@@ -252,7 +252,7 @@ def test_network_removal_is_retried_if_a_container_joins_meanwhile(
 ) -> None:
     """The engine refuses twice, although the look between the two tries has found no container."""
     rig.start("sleep", "600")
-    monkeypatch.setattr("workers.network.bridges.NetworkPool._disconnect_stale_endpoints", lambda *_: True)
+    monkeypatch.setattr("workers.networks.bridges.NetworkPool._disconnect_stale_endpoints", lambda *_: True)
     with pytest.raises(ExecutorError, match="in use: .*; no execution is in it") as refusal:
         rig.docker.remove_deployment(rig.deployment)
     assert refusal.value.transient

@@ -9,9 +9,9 @@ import pytest
 
 from node.firewall.rules.egress import Egress, Reach
 from tests.support.require import require
-from workers.executors.docker import browse
-from workers.executors.docker.engine import Engine
-from workers.executors.docker.proxies import get_build_proxies, get_container_proxies
+from workers.docker import browse
+from workers.docker.engine import Engine
+from workers.docker.proxies import get_build_proxies, get_container_proxies
 from workers.executors.order import ProxyGrant
 from workers.images.base import REFERENCE
 

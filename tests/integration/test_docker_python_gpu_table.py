@@ -13,15 +13,15 @@ from pathlib import Path
 
 import pytest
 
+from deployments.ensemble.workload.python import PythonEnvironment
 from deployments.rules.cuda import derive_cards, explain_unusable_gpus
-from deployments.spec.ensemble.workload.python import PythonEnvironment
-from deployments.spec.python.frameworks import Cards
-from deployments.spec.python.locked_frameworks import (
+from deployments.scripts.frameworks import Cards
+from deployments.scripts.locked_frameworks import (
     find_locked_frameworks,
     find_pinned_frameworks,
 )
-from deployments.spec.python.pins import Pins
-from node.machine.rules.gpus import Gpu, GpuTraits, parse_version
+from deployments.scripts.pins import Pins
+from node.machines.rules.gpus import Gpu, GpuTraits, parse_version
 from tests.integration.docker_rig import Rig
 from tests.integration.python_machine import Machine, start_machine
 from tests.support.examples import is_soak
@@ -30,8 +30,8 @@ from tests.support.python_jobs import publish_wheel
 from tests.support.require import require
 from tests.support.rotation import choose_cases, rotate
 from workers.executors.base import Cause, ExecutorError
-from workers.executors.docker.python import rules
 from workers.executors.order import Mount
+from workers.scripts import rules
 
 # Each release with PyPI's build first, and then those of PyTorch's own indexes.
 RELEASES = {

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from deployments.spec.python.dependencies import find_project
-from dmsweb.client.script.project import LocalTree
+from deployments.scripts.dependencies import find_project
+from dmsweb.client.scripts.project import LocalTree
 from tests.integration.docker_rig import Rig
 from tests.integration.python_machine import INDEX_URL, Machine, start_machine
 from tests.support.folders import write_files

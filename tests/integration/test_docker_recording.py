@@ -6,12 +6,12 @@ from collections.abc import Iterator
 import pytest
 from docker import DockerClient
 
-from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import LogPiece
-from deployments.storage.secret.rules.masking import NO_MASKS
+from deployments.logs.rules.query import LogQuery
+from deployments.logs.rules.text import LogPiece
+from deployments.secrets.rules.masking import NO_MASKS
 from tests.integration.docker_rig import Rig, wait_for
-from workers.executors.docker import executor
-from workers.executors.docker.recording import RecordingWriter, start_recording
+from workers.docker import executor
+from workers.docker.recording import RecordingWriter, start_recording
 
 ON_SIGNAL = "trap 'echo second; exit' TERM; echo old; echo first; while :; do sleep 0.05; done"
 

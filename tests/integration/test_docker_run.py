@@ -11,11 +11,11 @@ from docker.errors import APIError
 from capabilities.config.numbers import NUMBERS
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support.engine import get_traits
+from workers.docker.rules import container as spec
+from workers.docker.rules.mounts import list_engine_volumes
 from workers.executors.base import Cause, ExecutionState, ExecutorError
-from workers.executors.docker.rules import container as spec
-from workers.executors.docker.rules.mounts import list_engine_volumes
 from workers.images.base import REFERENCE
-from workers.storage.volume import folders
+from workers.volumes import folders
 
 
 @pytest.mark.engines
@@ -98,7 +98,7 @@ def test_limits_labels_and_confinement_reach_the_kernel(rig: Rig, docker_client:
 
 def test_fork_bomb_hits_the_process_limit(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     limited = replace(NUMBERS, container_pids_max=16)
-    monkeypatch.setattr("workers.executors.docker.launch.NUMBERS", limited)
+    monkeypatch.setattr("workers.docker.launch.NUMBERS", limited)
     found, log = rig.run("sh", "-c", "for i in $(seq 40); do sleep 9 & done; echo survived")
     assert "fork" in log.lower()
 

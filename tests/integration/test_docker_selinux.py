@@ -3,9 +3,9 @@
 import pytest
 from docker import APIClient
 
-from workers.executors.docker.executor import DockerExecutor
+from workers.docker.executor import DockerExecutor
 from workers.executors.order import Mount
-from workers.storage.volume.folders import prepare_volume_mounts
+from workers.volumes.folders import prepare_volume_mounts
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ from pathlib import Path
 import docker
 import pytest
 
-from deployments.spec.ensemble.model import ExpectedResponse
+from deployments.ensemble.model import ExpectedResponse
 from dmsweb.launch.doctor import containers
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support.executors.health import SERVE, check_health_once

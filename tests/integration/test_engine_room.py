@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
-from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import LogPiece
+from deployments.allocations.rules.start_faults import FIRST_START_TRIES
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.allocation.rules.start_faults import FIRST_START_TRIES
+from deployments.logs.rules.query import LogQuery
+from deployments.logs.rules.text import LogPiece
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from node.models import Node
@@ -18,8 +18,8 @@ from tests.support.require import require
 from tests.support.services import wait_for
 from workers.executors import registry
 from workers.executors.base import Cause, EngineFaultError, ExecutorError
+from workers.logs.source import AllocationLogs, get_allocation_log_folder, store_attempt_log
 from workers.runner.disks import enforce_disk_limit
-from workers.streams.log.source import AllocationLogs, get_allocation_log_folder, store_attempt_log
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

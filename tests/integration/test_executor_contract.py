@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from deployments.spec.ensemble.workload.model import Workload
+from deployments.ensemble.workload.model import Workload
 from tests.integration.process_site import process_bench
 from tests.support.executors.docker_requests import make_request
 from tests.support.require import require

@@ -14,10 +14,10 @@ from shlex import join
 import pytest
 from django.conf import LazySettings
 
+from deployments.ensemble.workload.hooks import PRE_START
+from deployments.ensemble.workload.model import Workload
+from deployments.ensemble.workload.networks import IN_NETWORKS
 from deployments.rules.ports import PortBinding
-from deployments.spec.ensemble.workload.hooks import PRE_START
-from deployments.spec.ensemble.workload.model import Workload
-from deployments.spec.ensemble.workload.networks import IN_NETWORKS
 from dmsweb.testbed.shell import PATH, build_netns_prefix
 from node.firewall.rules.egress import Egress, FirewallOpening, FirewallVerification, Reach
 from node.firewall.rules.standing import State as Standing
@@ -42,9 +42,9 @@ from tests.support.engine_machines import BEYOND, INTERNET_NAME
 from tests.support.namespaces import MOCK_PORT, Namespace
 from tests.support.node.hardware import make_node
 from workers.executors.base import Cause, ExecutionState, ExecutorError
+from workers.firewall import rules, table, verifier
+from workers.firewall.watch import STOPPED, FirewallWatch
 from workers.images.base import REFERENCE
-from workers.network.firewall import rules, table, verifier
-from workers.network.firewall.watch import STOPPED, FirewallWatch
 
 __all__ = ["kernel_without_inet_fib", "node", "place"]
 

@@ -14,8 +14,8 @@ from tests.launcher.newer.running import NewerEngine, newer_engine
 from tests.support.engine_machines import create_machines
 from tests.support.namespaces import MOCK_PORT
 from tests.support.require import require
-from workers.executors.docker.engine import Engine
-from workers.network.firewall.firewall import FirewallFindings
+from workers.docker.engine import Engine
+from workers.firewall.firewall import FirewallFindings
 
 TARGETS = {"router": "192.0.2.1", "private": "10.9.8.7", "internet": "198.51.100.7"}
 

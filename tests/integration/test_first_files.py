@@ -10,17 +10,17 @@ from pathlib import Path
 
 import pytest
 
-from dmsweb.client.files.scan import scan_into_bundle
+from dmsweb.client.uploads.scan import scan_into_bundle
 from node.workers.stopping import Interrupted
 from tests.integration.docker_rig import Rig
 from tests.support.rotation import rotate
-from workers.executors.docker import host_files
-from workers.executors.docker.host_files import HostPath
-from workers.executors.docker.starting import volumes
+from workers.docker import host_files
+from workers.docker.host_files import HostPath
+from workers.docker.starting import volumes
 from workers.executors.order import Mount
-from workers.storage.files.copied_uploads import CopiedUpload, find_uploaded_files
-from workers.storage.files.store import BundleStore
-from workers.storage.volume.folders import prepare_volume_mounts
+from workers.uploads.copied_uploads import CopiedUpload, find_uploaded_files
+from workers.uploads.store import BundleStore
+from workers.volumes.folders import prepare_volume_mounts
 
 
 def test_partly_filled_volume_is_filled_again(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from deployments.spec.ensemble.model import ExpectedResponse, HealthcheckSpec
+from deployments.ensemble.model import ExpectedResponse, HealthcheckSpec
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support.executors.health import LIMIT_S, SERVE, check_health_once
 from workers.runner.health.checks import HealthCheckTarget, run_health_check

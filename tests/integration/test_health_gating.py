@@ -9,7 +9,7 @@ from docker import DockerClient
 from deployments.models import Deployment
 from deployments.rules import states
 from tests.support.executors.stepped_site import SteppedSite, get_allocation, make_container, site
-from workers.executors.docker.rules.container import format_container_name
+from workers.docker.rules.container import format_container_name
 from workers.images.base import REFERENCE
 
 pytestmark = pytest.mark.django_db(transaction=True)

@@ -11,23 +11,23 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from deployments.access.worker_interfaces import ExecCommand
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation
+from deployments.results.versions import load_recorded_results
 from deployments.rules import states
-from deployments.storage.results.versions import load_recorded_results
-from node.machine.services.ledger import ledger
+from deployments.worker_interfaces import ExecCommand
+from node.machines.services.ledger import ledger
 from node.models import Node, Onboarding
 from tests.support import runner as run
 from tests.support.deployments import factories
 from tests.support.executors.each_executor import executor, node
 from tests.support.executors.waiting import has_ended, wait_until
 from tests.support.resumed_jobs import limit_results, list_copied_files
+from workers.exec.terminals import AllocationTerminals
 from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.images.base import REFERENCE
+from workers.results.builder import ResultsBuilder
 from workers.runner.request import get_allocation_executor
-from workers.storage.results.builder import ResultsBuilder
-from workers.streams.terminals import AllocationTerminals
 
 __all__ = ["executor", "node"]
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -121,7 +121,7 @@ def test_results_are_stored_when_the_engine_answers_again(
         raise ExecutorError(Cause.ENGINE_UNREACHABLE, "the engine is away", transient=True)
 
     asked: list[bool] = []
-    monkeypatch.setattr("workers.storage.results.saving.PAUSE_S", 0.0)
+    monkeypatch.setattr("workers.results.saving.PAUSE_S", 0.0)
     with monkeypatch.context() as patch:
         patch.setattr("workers.executors.process.archive.open_sandbox_archive", away)
         row = started(node, executor)

@@ -6,17 +6,17 @@ from typing import Any
 import pytest
 from docker import DockerClient
 
-from deployments.access.logs.query import LogQuery
+from deployments.logs.rules.query import LogQuery
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.services.stop import request_deployment_stop
 from deployments.statements.requests import StopRequested
 from node.workers.stopping import Interrupted
 from tests.support.executors.stepped_site import SteppedSite, get_allocation, make_container, site
-from workers.executors.docker.hooks import hook_runner
+from workers.docker.hooks import hook_runner
+from workers.logs.source import AllocationLogs
 from workers.runner.job import InstanceWork
 from workers.runner.request import build_execution_request
-from workers.streams.log.source import AllocationLogs
 
 pytestmark = pytest.mark.django_db(transaction=True)
 __all__ = ["site"]

@@ -16,8 +16,8 @@ from pathlib import Path
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.client.files.scan import TreeWalker
-from dmsweb.client.files.selection.complete import select_build_context
+from dmsweb.client.selection.complete import select_build_context
+from dmsweb.client.uploads.scan import TreeWalker
 from tests.support.examples import is_soak
 
 ROUNDS = 300 if is_soak() else 30

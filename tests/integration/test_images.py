@@ -7,8 +7,8 @@ from docker import DockerClient
 from docker.errors import ImageNotFound
 
 from capabilities.config.numbers import Numbers
-from node.image.services import request_image_deletion, request_image_pull
-from node.machine.services.ledger import find_free_capacity, ledger
+from node.images.services import request_image_deletion, request_image_pull
+from node.machines.services.ledger import find_free_capacity, ledger
 from node.models import Image, Node, NodeEvent, Onboarding
 from tests.integration.docker_registry import Registry, push, run_registry
 from tests.support.deployments import factories

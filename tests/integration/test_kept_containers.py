@@ -10,20 +10,20 @@ import pytest
 from django.utils import timezone
 from docker import DockerClient
 
-from deployments.access.logs.query import LogQuery
 from deployments.engine.desired_state import (
     start_ended_deployment,
 )
+from deployments.logs.rules.query import LogQuery
 from deployments.models import Deployment
 from deployments.rules import states
 from deployments.services.stop import request_deployment_stop
 from deployments.statements.requests import StopRequested
-from node.machine.services.ledger import ledger
+from node.machines.services.ledger import ledger
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support import runner as run
 from tests.support.executors.stepped_site import SteppedSite, get_allocation, make_container, site
+from workers.docker.rules.container import format_container_name
 from workers.executors.base import ExecutionState
-from workers.executors.docker.rules.container import format_container_name
 from workers.executors.order import ExecutionRequest, Mount
 
 __all__ = ["site"]

@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from deployments.access.logs.query import LogQuery
 from deployments.engine.advance import deployment_advance
+from deployments.logs.rules.query import LogQuery
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from node.models import Node
@@ -17,8 +17,8 @@ from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from workers.executors import registry
 from workers.images.base import REFERENCE
-from workers.streams.log import storage
-from workers.streams.log.source import AllocationLogs
+from workers.logs import storage
+from workers.logs.source import AllocationLogs
 
 __all__ = ["executor", "node"]
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from deployments.access.subnet.rules.wire import NetworkPlan
-from deployments.spec.ensemble.workload.networks import Network
+from deployments.ensemble.workload.networks import Network
+from deployments.networks.rules.wire import NetworkPlan
 from tests.support.engine_machines import INTERNET, INTERNET_NAME, MachineNetwork, create_machines
 from tests.support.multisite.subnet_members import (
     SUBNET,
@@ -17,7 +17,7 @@ from tests.support.multisite.subnet_members import (
     make_subnet_plan,
 )
 from tests.support.require import require
-from workers.network.names import routes
+from workers.networks.names import routes
 
 DEFAULT, BACK = {"name": "default"}, {"name": "back", "internal": True}
 ENGINE_RESOLVER = "127.0.0.11"

@@ -13,16 +13,16 @@ from django.db import connection
 from docker import DockerClient
 
 from capabilities.models import Identity
-from deployments.access.logs.query import LogQuery
-from deployments.lifecycle.allocation.rules.assignments import Assignment, DesiredAction
-from deployments.lifecycle.allocation.services.lifecycle import (
+from deployments.allocations.rules.assignments import Assignment, DesiredAction
+from deployments.allocations.services.lifecycle import (
     select_allocation_relations,
 )
+from deployments.logs.rules.query import LogQuery
 from deployments.models import Allocation
 from deployments.services.stop import request_deployment_stop
 from deployments.statements.requests import StopRequested
-from deployments.storage.files.services import get_upload_store
-from dmsweb.client.files.scan import scan_into_bundle
+from deployments.uploads.services import get_upload_store
+from dmsweb.client.uploads.scan import scan_into_bundle
 from node.models import Volume
 from tests.integration.docker_rig import wait_for
 from tests.support.deployments import factories
@@ -30,9 +30,9 @@ from tests.support.executors.stepped_site import SteppedSite, get_allocation, ma
 from workers.images.access import OWNER
 from workers.images.base import REFERENCE
 from workers.images.building.steps import compute_owner_label
+from workers.logs.source import AllocationLogs
 from workers.runner.sync import NodeRunner
-from workers.storage.volume.folders import list_owner_volume_names
-from workers.streams.log.source import AllocationLogs
+from workers.volumes.folders import list_owner_volume_names
 
 pytestmark = pytest.mark.django_db(transaction=True)
 __all__ = ["site"]

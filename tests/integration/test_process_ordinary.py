@@ -23,11 +23,11 @@ PROGRAM = """
 import dataclasses, json, pathlib, sys, time
 root, home, did, backend = sys.argv[1:]
 sys.path.insert(0, root)
-from deployments.access.worker_interfaces import ExecCommand
+from deployments.worker_interfaces import ExecCommand
 from workers.executors.base import ExecutorError
 from workers.executors.order import ExecutionRequest
 from workers.executors.process import ProcessExecutor
-from deployments.spec.ensemble.workload.model import Workload
+from deployments.ensemble.workload.model import Workload
 executor = ProcessExecutor(did, pathlib.Path(home), backend=backend)
 found = executor.check_availability()
 answer = {"available": found.available, "detail": found.detail, "hint": found.hint, "unlimited": found.unlimited}

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from deployments.access.worker_interfaces import ExecCommand
+from deployments.worker_interfaces import ExecCommand
 from tests.integration.process_site import MIB, Bench, process_bench
 from tests.support.require import require
 from tests.support.services import wait_for

@@ -12,15 +12,15 @@ from typing import Any
 
 import pytest
 
-from deployments.spec.formats.entries import FILE, BundleEntry
-from dmsweb.client.files.scan import scan_into_bundle
+from deployments.formats.entries import FILE, BundleEntry
+from dmsweb.client.uploads.scan import scan_into_bundle
 from tests.integration.docker_rig import Rig
 from tests.support.storage.file_store import upload_folder
-from workers.executors.docker.projects import folder as project_folder
+from workers.caches.folders import get_cache_folder
+from workers.docker.projects import folder as project_folder
 from workers.executors.order import ContainerView, ExecutionRequest, Mount
-from workers.storage.cache.folders import get_cache_folder
-from workers.storage.files.copied_uploads import CopiedUpload
-from workers.storage.files.store import BundleStore
+from workers.uploads.copied_uploads import CopiedUpload
+from workers.uploads.store import BundleStore
 
 ALL = {"train.sh", "data/a", "data/b", "src/c"}
 

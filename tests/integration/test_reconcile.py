@@ -9,9 +9,9 @@ import pytest
 from django.db import close_old_connections
 from django.utils import timezone
 
-from deployments.access.logs.query import LogQuery
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat
+from deployments.logs.rules.query import LogQuery
+from deployments.machines.loss import handle_node_heartbeat
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from node.models import Node
@@ -21,9 +21,9 @@ from tests.support.executors.waiting import WAIT_S, wait_until
 from tests.support.require import require
 from workers.executors import registry
 from workers.executors.base import ExecutionState
+from workers.logs.source import AllocationLogs
 from workers.runner import reconciliation
 from workers.runner.sync import NodeRunner
-from workers.streams.log.source import AllocationLogs
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

@@ -10,9 +10,9 @@ from django.utils import timezone
 from docker import APIClient
 
 from deployments.engine.advance import deployment_advance
-from deployments.operations.change.services import apply_version_change, build_version_change
-from deployments.spec.ensemble.parse import parse_ensemble_document
-from node.machine.rules.engines import EngineTraits
+from deployments.ensemble.parse import parse_ensemble_document
+from deployments.updates.services import apply_version_change, build_version_change
+from node.machines.rules.engines import EngineTraits
 from tests.support.deployments import factories
 from tests.support.executors.each_executor import executor, node
 from tests.support.executors.waiting import wait_until
@@ -25,12 +25,12 @@ from tests.support.resumed_jobs import (
     start,
 )
 from tests.support.rotation import rotate
-from workers.executors.docker import archive, host_files
-from workers.remote.results import AllocationResults
-from workers.storage.files import inputs
-from workers.storage.results import restoring
-from workers.storage.results.checkpoints import choose_checkpoint
-from workers.streams.log.storage import get_attempt_folder
+from workers.docker import archive, host_files
+from workers.logs.storage import get_attempt_folder
+from workers.results import restoring
+from workers.results.checkpoints import choose_checkpoint
+from workers.results.remote import AllocationResults
+from workers.uploads import inputs
 
 __all__ = ["executor", "node"]
 MIB = 1 << 20

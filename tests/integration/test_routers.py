@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from deployments.access.subnet.rules.wire import (
+from deployments.networks.rules.wire import (
     AddressForward,
     AddressShare,
     Endpoint,

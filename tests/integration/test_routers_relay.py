@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from deployments.access.subnet.rules.wire import Relay, Way
+from deployments.networks.rules.wire import Relay, Way
 from tests.support.engine_machines import MachineNetwork, create_machines
 from tests.support.routers import (
     Guest,

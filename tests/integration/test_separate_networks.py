@@ -5,11 +5,11 @@ from typing import Any
 import pytest
 from docker import DockerClient
 
-from deployments.spec.ensemble.workload.networks import IN_NETWORKS
+from deployments.ensemble.workload.networks import IN_NETWORKS
 from tests.integration.docker_rig import Rig
 from workers.executors.base import ExecutorError
 from workers.executors.order import ExecutionRequest
-from workers.network.names import routes
+from workers.networks.names import routes
 
 Tree = dict[str, Any]
 FRONT = {"name": "front"}

@@ -10,9 +10,9 @@ import pytest
 from docker import DockerClient
 
 from tests.integration.docker_rig import Rig, rig
+from workers.docker.rules.container import format_container_name
+from workers.docker.starting import subpaths
 from workers.executors.base import ExecutorError
-from workers.executors.docker.rules.container import format_container_name
-from workers.executors.docker.starting import subpaths
 from workers.executors.order import Mount
 
 __all__ = ["rig"]

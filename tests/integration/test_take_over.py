@@ -15,9 +15,9 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from deployments.engine import instances
 from deployments.engine.advance import deployment_advance
+from deployments.ensemble.workload.model import KEEP
 from deployments.models import Allocation, Deployment
 from deployments.services.stop import request_deployment_stop
-from deployments.spec.ensemble.workload.model import KEEP
 from deployments.statements.requests import AskedForBy, StopRequested
 from tests.support import runner as run
 from tests.support import versions
@@ -37,7 +37,7 @@ from tests.support.executors.take_over import (
     shop,
 )
 from tests.support.services import find_free_port
-from workers.network.names import tool
+from workers.networks.names import tool
 from workers.runner import names
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("image")]

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from deployments.access.exec.rules import SshCommand
-from deployments.access.worker_interfaces import ExecCommand, Terminal
+from deployments.exec.rules import SshCommand
+from deployments.worker_interfaces import ExecCommand, Terminal
 from tests.integration.docker_rig import Rig
 from tests.integration.docker_rig import rig as rig  # noqa: PLC0414 - a fixture
 from tests.integration.process_site import process_bench

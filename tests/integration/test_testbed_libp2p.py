@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from dmsweb.home import Home
-from node.network.admission import REVOCATION
+from node.p2p.admission import REVOCATION
 from tests.support.multisite.deployments import (
     get_peer_id,
 )

@@ -15,8 +15,8 @@ def test_unprivileged_site_copies_volumes_through_containers_and_keeps_owners(
     place: VolumeSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     connect_to_engine().close()
-    monkeypatch.setattr("workers.storage.transfer.launcher.os", SimpleNamespace(geteuid=lambda: 1000))
-    monkeypatch.delattr("workers.storage.transfer.launcher.FileProcess")
+    monkeypatch.setattr("workers.transfers.launcher.os", SimpleNamespace(geteuid=lambda: 1000))
+    monkeypatch.delattr("workers.transfers.launcher.FileProcess")
     for name in ("data", "backup"):
         place.volume(name, f"of {name}")
         fill_folder(place.folder(name))

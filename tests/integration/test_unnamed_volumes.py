@@ -10,7 +10,7 @@ from docker import DockerClient
 from deployments.engine.advance import deployment_advance
 from deployments.engine.desired_state import request_allocation_restart
 from deployments.models import Deployment, DeploymentEvent
-from deployments.operations.cleanup.removal import delete_ended_deployments
+from deployments.removal.services import delete_ended_deployments
 from deployments.rules import states
 from deployments.services.stop import request_deployment_stop
 from deployments.statements.requests import StopRequested
@@ -18,8 +18,8 @@ from node.models import Volume
 from tests.support.deployments import factories
 from tests.support.executors.stepped_site import SteppedSite, get_allocation, make_container, site
 from tests.support.rotation import rotate
-from workers.executors.docker.engine import Engine
-from workers.executors.docker.starting import volumes
+from workers.docker.engine import Engine
+from workers.docker.starting import volumes
 from workers.images.base import REFERENCE
 from workers.images.pull import obtain_image
 

@@ -17,7 +17,7 @@ import pytest
 import redis
 
 from capabilities.rules.version import RELEASE
-from node.machine.rules.instances import to_public_allocation_id
+from node.machines.rules.instances import to_public_allocation_id
 from tests.support.live import operations
 from tests.support.live.earlier_release import run_release
 from tests.support.live.guarded_redis import run_guarded_redis

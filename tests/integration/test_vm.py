@@ -11,12 +11,12 @@ import pytest
 from docker import DockerClient
 from docker.models.containers import Container
 
-from deployments.access.worker_interfaces import ExecCommand
+from deployments.worker_interfaces import ExecCommand
 from tests.integration.docker_rig import wait_for
 from tests.integration.vm_rig import MIB, VmRig
 from tests.support.require import require
+from workers.docker.rules.container import format_container_name
 from workers.executors.base import Cause, ExecutionState
-from workers.executors.docker.rules.container import format_container_name
 from workers.executors.order import ExecutionRequest
 
 BOOT_S = 150

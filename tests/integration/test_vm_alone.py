@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from deployments.access.exec.rules import SshCommand
-from deployments.access.worker_interfaces import ExecCommand
+from deployments.ensemble.workload.model import Workload
+from deployments.exec.rules import SshCommand
 from deployments.rules.ports import PortBinding
-from deployments.spec.ensemble.workload.model import Workload
+from deployments.worker_interfaces import ExecCommand
 from tests.integration.process_site import MIB, Bench
 from tests.support import guest
 from tests.support.require import require

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
+from deployments.ensemble.workload.model import Workload
 from deployments.rules.ports import PortBinding
-from deployments.spec.ensemble.workload.model import Workload
 from tests.integration.docker_rig import wait_for
 from tests.integration.vm_rig import MIB, VmRig
 from tests.support import boot_disks

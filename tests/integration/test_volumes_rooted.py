@@ -4,9 +4,9 @@ import os
 import uuid
 from pathlib import Path
 
-from deployments.access.worker_interfaces import ExecCommand
+from deployments.worker_interfaces import ExecCommand
 from tests.support.require import require
-from workers.executors.docker import browse, folders
+from workers.docker import browse, folders
 
 MIB = 1 << 20
 

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from docker import DockerClient
 
-from deployments.access.worker_interfaces import ExecCommand
-from deployments.spec.ensemble.workload.model import Workload
+from deployments.ensemble.workload.model import Workload
+from deployments.worker_interfaces import ExecCommand
 from tests.integration.docker_rig import Rig
 from tests.support import guest
 from tests.support.require import require

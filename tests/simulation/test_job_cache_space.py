@@ -6,12 +6,12 @@ import pytest
 
 from node.models import Onboarding, Volume
 from node.statements.resources import ClearingCause
-from node.volume.caches import list_caches
+from node.volumes.caches import list_caches
 from tests.support.simulation.ensembles import make_job
+from workers.caches.services import clear_cache
 from workers.runner.disks import enforce_disk_limit
 from workers.runner.free_disk import enforce_free_disk
-from workers.storage.cache.services import clear_cache
-from workers.storage.volume.services import VOLUME_METER
+from workers.volumes.services import VOLUME_METER
 
 MIB = 1 << 20
 FIXED_DISK = {"cpu": {"cores": 0.5}, "ram": {"size": "256MiB"}, "disk": {"size": "1MiB"}}

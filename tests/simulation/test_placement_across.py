@@ -3,7 +3,7 @@
 import pytest
 
 from capabilities.config.numbers import NUMBERS
-from node.capability.rules.money import Rates
+from node.profile.rules.money import Rates
 from tests.support.simulation.ensembles import make_allocation, make_job, make_service
 
 CAPABILITY = "/dms/node/capability/set"

@@ -15,11 +15,11 @@ from deployments.models import ResultsVersion
 from tests.support.archives import make_archive
 from tests.support.resumed_jobs import limit_results
 from tests.support.simulation.ensembles import make_job
-from workers.remote.results import AllocationResults
-from workers.storage.files import inputs
-from workers.storage.files.fetcher import BundleFetcher
-from workers.storage.results.store import ResultsStore
-from workers.streams.log.storage import RESULTS_ARCHIVE, get_attempt_folder
+from workers.logs.storage import RESULTS_ARCHIVE, get_attempt_folder
+from workers.results.remote import AllocationResults
+from workers.results.store import ResultsStore
+from workers.uploads import inputs
+from workers.uploads.fetcher import BundleFetcher
 
 ENDED = ("Failed", "Completed")
 

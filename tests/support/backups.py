@@ -10,14 +10,14 @@ from pathlib import Path
 import httpx
 from minio import Minio
 
-from node.backup.models import BackupRepository
-from node.backup.rules.location import RepositoryLocation
-from node.backup.services import seal_repository_location
+from node.backups.models import BackupRepository
+from node.backups.rules.location import RepositoryLocation
+from node.backups.services import seal_repository_location
 from tests.support.require import require
 from tests.support.restic_repository import create_repository
 from tests.support.services import find_free_port, wait_for
-from workers.storage.backup.access import get_backup_work_path
-from workers.storage.backup.restic import Restic
+from workers.backups.access import get_backup_work_path
+from workers.backups.restic import Restic
 
 KEY = "a key for the tests"
 S3_KEYS = {"AWS_ACCESS_KEY_ID": "the-access-key", "AWS_SECRET_ACCESS_KEY": "the-secret-of-s3"}

@@ -1,9 +1,9 @@
 """Bundles of one file, for tests that need results or a dataset."""
 
-from deployments.spec.ensemble.workload.files import FileSpec
-from workers.executors.docker.rules.container import pack_inline_files
-from workers.storage.files.bundle_builder import BundleBuilder
-from workers.storage.files.store import BundleStore
+from deployments.ensemble.workload.files import FileSpec
+from workers.docker.rules.container import pack_inline_files
+from workers.uploads.store import BundleStore
+from workers.volumes.bundle_builder import BundleBuilder
 
 
 def store_bundle(store: BundleStore, content: str) -> str:

@@ -5,9 +5,9 @@ from collections.abc import Sequence, Set
 from pathlib import Path
 from typing import Any
 
-from dmsweb.client.files.results.placement import Destination, Origin
-from dmsweb.client.files.results.receiving import place_download, stage_archive, stage_download
 from dmsweb.client.history.results import Producer
+from dmsweb.client.results.placement import Destination, Origin
+from dmsweb.client.results.receiving import place_download, stage_archive, stage_download
 from tests.support.archives import make_archive
 
 JOB_ID = "0123abcd" * 8

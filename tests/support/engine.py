@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from node.machine.rules.engines import EngineTraits
+from node.machines.rules.engines import EngineTraits
 from tests.launcher.newer.running import ENGINE_VARIABLE, PODMAN
 from tests.support.require import require
 

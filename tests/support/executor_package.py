@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from node.machine.rules.executors import load_installed_executors
+from node.machines.rules.executors import load_installed_executors
 
 
 def install_executor_package(folder: Path, source: str, classes_by_name: dict[str, str]) -> None:

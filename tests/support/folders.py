@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
-from deployments.spec.formats.selection.model import Selection
+from deployments.formats.selection.model import Selection
 
 
 def write_files(folder: Path, files: Mapping[str, str] | Iterable[str]) -> Path:

@@ -41,8 +41,8 @@ CODE = (
     "dmsweb.cli.accounts.role",
     "dmsweb.cli.accounts.team",
     "dmsweb.cli.accounts.user",
-    "dmsweb.cli.rights.audit",
-    "dmsweb.cli.rights.cap",
+    "dmsweb.cli.permissions.audit",
+    "dmsweb.cli.permissions.cap",
     "dmsweb.database.schema",
     "dmsweb.setup.prepare",
 )
@@ -214,8 +214,8 @@ def serve(asked: socket.socket) -> None:
     from dmsweb.cli import main
 
     for name in (
-        "dmsweb.cli.deployment.lists",
-        "dmsweb.cli.deployment.show",
+        "dmsweb.cli.deployments.lists",
+        "dmsweb.cli.deployments.show",
         "dmsweb.cli.launch.testbed",
         "dmsweb.cli.run.run",
     ):

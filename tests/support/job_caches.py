@@ -6,8 +6,8 @@ from contextlib import contextmanager
 
 from django.conf import settings
 
-from node.volume.rules import JOB_CACHE_VOLUME
-from node.volume.services import DELETED_PREFIX
+from node.volumes.rules import JOB_CACHE_VOLUME
+from node.volumes.services import DELETED_PREFIX
 
 
 @contextmanager

@@ -5,7 +5,7 @@ import stat
 from pathlib import Path
 from typing import Any
 
-from workers.executors.docker.nvidia import NvidiaDriver
+from workers.docker.nvidia import NvidiaDriver
 
 UUIDS = ("GPU-3f1c9a52-0000-4000-8000-000000000001", "GPU-3f1c9a52-0000-4000-8000-000000000002")
 ADDRESSES = ("00000000:01:00.0", "00000000:41:00.0")

@@ -5,9 +5,9 @@ from pathlib import Path
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Reason, Refusal
-from deployments.spec.ensemble.problems import ProblemReport
-from deployments.spec.ensemble.text.placeholders import build_placeholder_sources, resolve_placeholders
-from deployments.spec.ensemble.text.source import decode_source
+from deployments.ensemble.problems import ProblemReport
+from deployments.ensemble.text.placeholders import build_placeholder_sources, resolve_placeholders
+from deployments.ensemble.text.source import decode_source
 
 
 def resolve_text(text: str | bytes, folder: Path, environ: Mapping[str, str]) -> str:

@@ -14,7 +14,7 @@ from typing import Any
 
 import psutil
 
-from node.machine.rules.executors import ExecutorAbilities
+from node.machines.rules.executors import ExecutorAbilities
 from workers.executors.base import Availability, Cause, Execution, ExecutionState
 from workers.executors.defaults import BaseExecutor
 from workers.executors.order import ExecutionRequest

@@ -4,7 +4,7 @@ import base64
 import random
 from ipaddress import IPv4Address, IPv4Network
 
-from deployments.access.subnet.rules.wire import (
+from deployments.networks.rules.wire import (
     AddressForward,
     AddressShare,
     Endpoint,

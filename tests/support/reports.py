@@ -4,9 +4,9 @@ from datetime import datetime
 
 from django.utils import timezone
 
-from deployments.lifecycle.allocation.rules.assignments import DesiredAction, PreparedReport, StartedReport
-from deployments.lifecycle.allocation.services.assignments import list_node_assignments
-from deployments.lifecycle.allocation.services.reports import store_instance_reports
+from deployments.allocations.rules.assignments import DesiredAction, PreparedReport, StartedReport
+from deployments.allocations.services.assignments import list_node_assignments
+from deployments.allocations.services.reports import store_instance_reports
 from deployments.models import Allocation
 from workers.runner.job import build_attempt_fields
 

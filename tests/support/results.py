@@ -3,14 +3,14 @@
 import io
 import tarfile
 
-from deployments.spec.formats.archives import open_chunk_stream
-from deployments.spec.formats.entries import FILE
-from deployments.spec.formats.results import AttemptResults, Omission
-from deployments.storage.results.versions import record_results
+from deployments.formats.archives import open_chunk_stream
+from deployments.formats.entries import FILE
+from deployments.results.rules.descriptions import AttemptResults, Omission
+from deployments.results.versions import record_results
 from tests.support.archives import make_archive
-from workers.storage.results.archive_import import import_archive
-from workers.storage.results.builder import ResultsBuilder
-from workers.storage.results.store import ResultsStore
+from workers.results.archive_import import import_archive
+from workers.results.builder import ResultsBuilder
+from workers.results.store import ResultsStore
 
 
 def build_version(store, paths, archive):

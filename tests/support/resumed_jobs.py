@@ -7,21 +7,21 @@ import tarfile
 from django.conf import settings
 from django.utils import timezone
 
-from deployments.access.worker_interfaces import ExecCommand
 from deployments.engine.advance import deployment_advance
 from deployments.engine.desired_state import start_ended_deployment
 from deployments.models import Allocation
+from deployments.worker_interfaces import ExecCommand
 from tests.support import runner
 from tests.support.archives import make_archive
 from tests.support.deployments import factories
 from tests.support.executors.waiting import has_ended, wait_until
+from workers.browse.tree import CHUNK_BYTES
+from workers.exec.terminals import AllocationTerminals
 from workers.images.base import REFERENCE
-from workers.storage.browse.tree import CHUNK_BYTES
-from workers.storage.files.bundle_builder import BundleBuilder
-from workers.storage.files.store import BundleStore
-from workers.storage.results.limits import ResultsLimit
-from workers.streams.log.storage import get_attempt_folder
-from workers.streams.terminals import AllocationTerminals
+from workers.logs.storage import get_attempt_folder
+from workers.results.limits import ResultsLimit
+from workers.uploads.store import BundleStore
+from workers.volumes.bundle_builder import BundleBuilder
 
 # Prints what it finds, adds an epoch, and fails.
 TRAIN = "mkdir -p out; echo found $(ls out); rm -f out/uploaded; touch out/epoch$(ls out | wc -l); exit 1"

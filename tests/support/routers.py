@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from docker.models.containers import Container
 from docker.types import IPAMConfig, IPAMPool
 
-from deployments.access.subnet.rules.wire import (
+from deployments.networks.rules.wire import (
     AddressShare,
     Name,
     NetworkMember,
@@ -31,8 +31,8 @@ from tests.support.engine_machines import Machine
 from tests.support.namespaces import MOCK_PORT, Arrival, Namespace
 from tests.support.require import require
 from tests.support.services import wait_for
-from workers.executors.docker.engine import Engine
-from workers.network.router.routers import Routers
+from workers.docker.engine import Engine
+from workers.networks.router.routers import Routers
 
 IMAGE = "dms.local/base:1"
 WAIT_S = 40

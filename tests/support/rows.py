@@ -4,8 +4,8 @@ from typing import Any
 
 from django.db import transaction
 
+from deployments.ensemble.model import AllocationSpec
 from deployments.models import Allocation, Deployment, Version
-from deployments.spec.ensemble.model import AllocationSpec
 from node.models import Node
 
 

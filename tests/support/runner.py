@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from deployments.lifecycle.allocation.rules.assignments import Assignment, DesiredAction
+from deployments.allocations.rules.assignments import Assignment, DesiredAction
 from deployments.models import Allocation
 from node.models import Node
 from workers.runner import reconciliation

@@ -11,10 +11,10 @@ from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
 from capabilities.rules.version import get_release_version
-from deployments.access.logs import frames
-from deployments.access.logs.cursor import SECOND_NS
-from deployments.access.logs.query import LogQuery, parse_log_query
-from deployments.access.logs.text import STREAM_NUMBERS, LogPiece, build_log_notice, render_log
+from deployments.logs.rules import frames
+from deployments.logs.rules.cursor import SECOND_NS
+from deployments.logs.rules.query import LogQuery, parse_log_query
+from deployments.logs.rules.text import STREAM_NUMBERS, LogPiece, build_log_notice, render_log
 
 JOB_ID = "0123abcd"
 RAW_ERROR = "libp2p: dial backoff for 12D3KooW"

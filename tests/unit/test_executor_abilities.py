@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from deployments.spec.ensemble.parse import EnsembleParseResult, parse_ensemble
-from node.machine.rules.executors import (
+from deployments.ensemble.parse import EnsembleParseResult, parse_ensemble
+from node.machines.rules.executors import (
     BUILT_IN_EXECUTORS,
     ExecutorAbilities,
     get_abilities,
@@ -20,7 +20,7 @@ from tests.support.require import ROOT
 from workers.executors.registry import get_executors
 
 PACKAGE = """
-from node.machine.rules.executors import ExecutorAbilities
+from node.machines.rules.executors import ExecutorAbilities
 from workers.executors.null import NullExecutor
 
 class Silent(NullExecutor):
@@ -146,8 +146,8 @@ def test_guard_recognises_a_decision_by_name(source: str) -> None:
 
 # These hold names as data, and decide nothing about an executor.
 ALLOWED_FILES = {
-    "deployments/spec/ensemble/workload/model.py": "the fields of each execution syntax",
-    "workers/executors/docker/rules/container.py": "containers of docker have never had the label dms.executor",
+    "deployments/ensemble/workload/model.py": "the fields of each execution syntax",
+    "workers/docker/rules/container.py": "containers of docker have never had the label dms.executor",
 }
 
 

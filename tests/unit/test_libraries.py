@@ -21,10 +21,10 @@ DOCUMENTED = {"_db", "_meta", "_open", "_save", "_state"}
 # docs/development/contributing.md has the reason for each.
 EXCEPTIONS = {
     "node/broker_pinning.py",
-    "workers/p2p/loop/broadcasts/reader.py",
-    "workers/p2p/loop/connections/peer_limits.py",
+    "workers/p2p/loop/gossip_reader.py",
+    "workers/p2p/loop/peer_limits.py",
     "workers/p2p/loop/dht.py",
-    "workers/storage/browse/unpacker.py",
+    "workers/browse/unpacker.py",
 }
 
 

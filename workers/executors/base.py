@@ -15,21 +15,21 @@ from enum import StrEnum
 from ipaddress import IPv4Address
 from typing import TYPE_CHECKING, Any, Protocol
 
-from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import LogPiece
-from deployments.access.worker_interfaces import ExecCommand, Terminal
-from deployments.lifecycle.allocation.rules.names import NameLayout
+from deployments.ensemble.workload.hooks import LifecycleHook
+from deployments.ensemble.workload.networks import Network
+from deployments.formats.entries import BundleEntry
+from deployments.logs.rules.query import LogQuery
+from deployments.logs.rules.text import LogPiece
+from deployments.networks.rules.names import NameLayout
 from deployments.rules.failures import Cause as Cause  # noqa: PLC0414 - executors name it
-from deployments.spec.ensemble.workload.hooks import LifecycleHook
-from deployments.spec.ensemble.workload.networks import Network
-from deployments.spec.formats.entries import BundleEntry
-from deployments.spec.python.pins import Pins
-from deployments.storage.secret.rules.masking import SecretMasks
+from deployments.scripts.pins import Pins
+from deployments.secrets.rules.masking import SecretMasks
+from deployments.worker_interfaces import ExecCommand, Terminal
 from node.firewall.rules.egress import Egress
 from workers.executors.order import ExecutionRequest, UnnamedVolumeFactory
 
 if TYPE_CHECKING:  # the executor `process` needs only the standard library, and these need pydantic
-    from deployments.access.subnet.rules.wire import NetworkPlan, Report
+    from deployments.networks.rules.wire import NetworkPlan, Report
 
 LABEL = "dms"  # prefix of labels: dms.node, dms.deployment, dms.allocation, dms.execution, dms.attempt
 HEALTHCHECK = f"{LABEL}.healthcheck"
@@ -94,7 +94,7 @@ class Availability:
     platforms: list[str] | None = None
     # The resources that the executor cannot limit, although each allocation has a limit of it.
     unlimited: list[str] = field(default_factory=list)
-    # The keys of `node.machine.rules.engines.ENGINE_LIMITATIONS` that hold for its container engine.
+    # The keys of `node.machines.rules.engines.ENGINE_LIMITATIONS` that hold for its container engine.
     cannot: list[str] = field(default_factory=list)
     # A lasting digest of its container engine, if it can run the routers of private networks.
     router: str = ""

@@ -4,7 +4,7 @@ import threading
 import time
 from contextlib import suppress
 
-from deployments.access.worker_interfaces import Terminal
+from deployments.worker_interfaces import Terminal
 from workers.executors.base import ExecutorError
 
 

@@ -5,13 +5,13 @@ import socket
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import LogPiece, iter_raw_log_text
-from deployments.access.worker_interfaces import ExecCommand, Terminal
-from deployments.lifecycle.allocation.rules.names import NameLayout
-from deployments.spec.ensemble.workload.hooks import LifecycleHook
-from deployments.spec.formats.entries import BundleEntry
-from deployments.storage.secret.rules.masking import SecretMasks
+from deployments.ensemble.workload.hooks import LifecycleHook
+from deployments.formats.entries import BundleEntry
+from deployments.logs.rules.query import LogQuery
+from deployments.logs.rules.text import LogPiece, iter_raw_log_text
+from deployments.networks.rules.names import NameLayout
+from deployments.secrets.rules.masking import SecretMasks
+from deployments.worker_interfaces import ExecCommand, Terminal
 from node.firewall.rules.egress import Egress
 from workers.executors import commands
 from workers.executors.base import (
@@ -26,7 +26,7 @@ from workers.executors.base import (
 from workers.executors.order import ExecutionRequest, UnnamedVolumeFactory
 
 if TYPE_CHECKING:
-    from deployments.access.subnet.rules.wire import Report
+    from deployments.networks.rules.wire import Report
 
 
 class BaseExecutor(Executor):

@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any
 
 from capabilities.rules.atomic_files import write_atomically
-from deployments.access.worker_interfaces import ExecCommand, Terminal
-from deployments.spec.ensemble.model import AllocationType
+from deployments.ensemble.model import AllocationType
+from deployments.worker_interfaces import ExecCommand, Terminal
 from workers.executors.base import (
     Availability,
     Cause,

@@ -5,22 +5,22 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
 
-from deployments.lifecycle.allocation.rules.names import InstanceNames
+from deployments.ensemble.workload.model import Workload
+from deployments.ensemble.workload.networks import NetworkAttachment
+from deployments.formats.entries import BundleEntry
+from deployments.images.rules import PinnedImage
+from deployments.networks.rules.names import InstanceNames
 from deployments.rules.ports import PortBinding
 from deployments.rules.progress import Progress
-from deployments.spec.ensemble.workload.model import Workload
-from deployments.spec.ensemble.workload.networks import NetworkAttachment
-from deployments.spec.formats.entries import BundleEntry
-from deployments.spec.python.pins import Pins
-from deployments.storage.image.rules import PinnedImage
-from deployments.storage.secret.rules.masking import SecretMasks
+from deployments.scripts.pins import Pins
+from deployments.secrets.rules.masking import SecretMasks
 from node.firewall.rules.egress import Egress
-from node.machine.rules.gpus import GpuDocument
+from node.machines.rules.gpus import GpuDocument
 
 
 @dataclass(frozen=True, slots=True)
 class Mount:
-    """A folder for the execution. `workers.storage.volume.folders` has already confined the host path `source`."""
+    """A folder for the execution. `workers.volumes.folders` has already confined the host path `source`."""
 
     source: Path
     destination: str
@@ -117,7 +117,7 @@ class WorkOrder:
     attempt: int
     node_did: str
     # For a job of another site, the site's DID with the key of its person: see
-    # `node.volume.person_keys.build_keeper_id`.
+    # `node.volumes.person_keys.build_keeper_id`.
     owner_did: str
     type: str
     # The executor that lists and watches the execution: two of them use the same engine.

@@ -8,11 +8,11 @@ from collections.abc import Callable
 from django.conf import settings
 
 from node.logger.rules.spans import trace_methods
-from node.machine.rules.executors import get_abilities, load_installed_executors
+from node.machines.rules.executors import get_abilities, load_installed_executors
 from workers.executors.base import Availability, Executor
-lazy from workers.executors.docker.engine import is_engine_missing
-lazy from workers.executors.docker.executor import DockerExecutor
-lazy from workers.executors.docker.rules.container import format_container_name
+lazy from workers.docker.engine import is_engine_missing
+lazy from workers.docker.executor import DockerExecutor
+lazy from workers.docker.rules.container import format_container_name
 lazy from workers.executors.null import NullExecutor
 lazy from workers.executors.process import ProcessExecutor
 lazy from workers.executors.vm import VmExecutor

@@ -4,7 +4,7 @@ import posixpath
 from collections.abc import Iterable
 from pathlib import PurePosixPath
 
-from deployments.access.worker_interfaces import ExecCommand
+from deployments.worker_interfaces import ExecCommand
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.ssh_scripts import build_start_argv
 

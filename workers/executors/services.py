@@ -7,8 +7,8 @@ from dataclasses import asdict
 
 from django.utils import timezone
 
-from deployments.lifecycle.allocation.rules.usage import compute_cpu_percent
-from node.machine.services.hardware import record_external_containers, record_node_event
+from deployments.allocations.rules.usage import compute_cpu_percent
+from node.machines.services.hardware import record_external_containers, record_node_event
 from node.models import ForeignContainer, Node
 from node.pages.live import publish_live_update
 from node.statements.resources import ExecutorAvailable, ExecutorUnavailable

@@ -5,7 +5,7 @@ They run in dash, bash and BusyBox, and need no other program in the image.
 
 from typing import Final
 
-from deployments.access.exec.rules import SshCommand
+from deployments.exec.rules import SshCommand
 
 # Reads the files of a login shell. The /etc/profile of Debian and Alpine overwrites PATH, which would hide an image's
 # conda or virtual environment. So the image's PATH is put back, between what the profile has prepended and appended.

@@ -12,10 +12,10 @@ from enum import Enum
 from pathlib import Path
 from typing import Final
 
-from deployments.storage.image.rules import BUILT, OWN
-from node.allowance.rules import IMAGES, build_image_allowance
-from workers.executors.docker.engine import Engine
-from workers.executors.docker.rules.documents import Image
+from deployments.images.rules import BUILT, OWN
+from node.allowances.rules import IMAGES, build_image_allowance
+from workers.docker.engine import Engine
+from workers.docker.rules.documents import Image
 from workers.executors.order import ExecutionRequest
 from workers.images import marks
 from workers.images.logins import ANONYMOUS, load_operator_login

@@ -19,11 +19,11 @@ from docker import APIClient
 from docker.errors import APIError, DockerException, ImageNotFound
 
 from capabilities.config.numbers import NUMBERS
-from deployments.storage.image.rules import FETCH, OWN
+from deployments.images.rules import FETCH, OWN
 from node.workers.locks import hold_file_lock
 from workers.images.base_files import BaseImageLayer, build_busybox_layer, build_host_tools_layer
 from workers.images.engine_requests import parse_engine_event
-from workers.storage.fetch.image import add_fetch_command
+from workers.volumes.fetch.image import add_fetch_command
 
 REPOSITORY = OWN
 REFERENCE = "dms.local/base:1"

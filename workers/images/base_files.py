@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 from capabilities.config.numbers import NUMBERS
-from workers.executors.docker.engine import build_unreachable_error
+from workers.docker.engine import build_unreachable_error
 
 TOOLS = re.findall(
     r"\S+",

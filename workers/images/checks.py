@@ -13,16 +13,16 @@ from docker.utils import parse_repository_tag
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.hosts import is_public
-from deployments.spec.ensemble.workload.model import Workload
-from deployments.spec.ensemble.workload.options import parse_platform_architecture
-from deployments.storage.image.rules import ALWAYS, BUILT, ID, NEVER
-from deployments.storage.secret.rules.registries import HUB, parse_image_registry
-from node.allowance.rules import AllowanceHint, build_image_allowance
-from node.image.rules import normalize_image_name
-from node.machine.rules.engines import TAGS
+from deployments.ensemble.workload.model import Workload
+from deployments.ensemble.workload.options import parse_platform_architecture
+from deployments.images.rules import ALWAYS, BUILT, ID, NEVER
+from deployments.secrets.rules.registries import HUB, parse_image_registry
+from node.allowances.rules import AllowanceHint, build_image_allowance
+from node.images.rules import normalize_image_name
+from node.machines.rules.engines import TAGS
+from workers.docker.engine import Engine
+from workers.docker.rules.documents import Image
 from workers.executors.base import Cause, ExecutorError
-from workers.executors.docker.engine import Engine
-from workers.executors.docker.rules.documents import Image
 from workers.executors.order import ExecutionRequest
 from workers.images import marks, records
 from workers.images.access import (

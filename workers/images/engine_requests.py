@@ -18,10 +18,10 @@ import requests
 from docker.errors import APIError, NotFound
 
 from node.workers.stopping import raise_if_stopping
-from workers.executors.docker.engine import Engine
-from workers.executors.docker.hijack import connect_to_engine
-from workers.executors.docker.rules.documents import EngineEvent
-from workers.executors.docker.streams import read_batches_in_thread
+from workers.docker.engine import Engine
+from workers.docker.hijack import connect_to_engine
+from workers.docker.rules.documents import EngineEvent
+from workers.docker.streams import read_batches_in_thread
 
 FAILED = 400  # from this status on, the answer is an error
 MESSAGE_MAX_BYTES = 65_536

@@ -13,10 +13,10 @@ import requests
 from docker.errors import APIError, DockerException, NotFound
 
 from capabilities.config.numbers import NUMBERS
-from node.image.rules import Layer
+from node.images.rules import Layer
+from workers.docker.engine import Engine, describe_api_error
+from workers.docker.rules.documents import Image, ListedContainer
 from workers.executors.base import LABEL, Cause, ExecutorError
-from workers.executors.docker.engine import Engine, describe_api_error
-from workers.executors.docker.rules.documents import Image, ListedContainer
 from workers.executors.order import ExecutionRequest
 from workers.images import marks, records
 from workers.images.access import ImageAccessStore

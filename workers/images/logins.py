@@ -24,7 +24,7 @@ from docker.errors import DockerException
 from docker.utils.config import find_config_file
 
 from capabilities.config.numbers import NUMBERS
-from deployments.spec.ensemble.workload.model import Workload
+from deployments.ensemble.workload.model import Workload
 
 NOT_FOUND: Final = "credentials not found"
 PARTS: Final = ("auths", "credsStore", "credHelpers")

@@ -13,19 +13,24 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.rules.progress import Progress
-from deployments.spec.ensemble.model import AllocationType
-from deployments.spec.ensemble.workload.model import Workload
-from deployments.spec.ensemble.workload.options import RegistryLogin
-from deployments.storage.image.retention import (
+from deployments.ensemble.model import AllocationType
+from deployments.ensemble.workload.model import Workload
+from deployments.ensemble.workload.options import RegistryLogin
+from deployments.images.retention import (
     backfill_instance_images,
     list_rollback_images,
     list_scheduled_images,
 )
-from deployments.storage.image.selectors import list_images_in_use, list_pending_images
-from deployments.storage.secret.services import find_registry_login
-from node.image.rules import StoredImage, compute_image_disk_usage, resolve_image_ids, select_images_to_delete
-from node.image.services import (
+from deployments.images.selectors import list_images_in_use, list_pending_images
+from deployments.rules.progress import Progress
+from deployments.secrets.services import find_registry_login
+from node.images.rules import (
+    StoredImage,
+    compute_image_disk_usage,
+    resolve_image_ids,
+    select_images_to_delete,
+)
+from node.images.services import (
     ObservedImage,
     cancel_image_deletion,
     finish_image_pull,
@@ -34,20 +39,20 @@ from node.image.services import (
     require_image_capacity,
     sync_image_rows,
 )
-from node.machine.rules.quantities import format_byte_size
-from node.machine.services import onboarding
-from node.machine.services.hardware import record_node_event, require_machine_usage
-from node.machine.services.ledger import find_free_capacity, ledger
+from node.machines.rules.quantities import format_byte_size
+from node.machines.services import onboarding
+from node.machines.services.hardware import record_node_event, require_machine_usage
+from node.machines.services.ledger import find_free_capacity, ledger
 from node.models import Image, Node
 from node.statements.resources import BuildCachesDeleted, ImageDeleted
 from node.wake import format_node_queue
 from node.workers.rules import is_on_worker_node
+from workers.caches.maintenance import maintain_caches
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import ExecutionRequest
 from workers.executors.registry import get_executors
 from workers.runtime.pool import send_once
-from workers.storage.cache.maintenance import maintain_caches
-lazy from workers.executors.docker.executor import DockerExecutor
+lazy from workers.docker.executor import DockerExecutor
 lazy from workers.images.building import caches
 lazy from workers.images.inventory import EngineImage, ImageInventory
 

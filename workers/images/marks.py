@@ -16,9 +16,9 @@ from docker.errors import DockerException
 from docker.utils import parse_repository_tag
 
 from capabilities.config.numbers import NUMBERS
+from workers.docker.engine import Engine
+from workers.docker.rules.documents import Image
 from workers.executors.base import LABEL, Cause, ExecutorError
-from workers.executors.docker.engine import Engine
-from workers.executors.docker.rules.documents import Image
 from workers.images.records import list_engine_images, list_image_repositories
 
 PREFIX: Final = "dms-private-image-"

@@ -7,11 +7,11 @@ from typing import Final
 from docker.errors import NotFound
 
 from capabilities.config.numbers import NUMBERS
-from deployments.spec.ensemble.workload.model import Workload
-from deployments.spec.ensemble.workload.options import ARCHITECTURES, parse_platform_architecture
-from deployments.storage.image.rules import OWN
-from workers.executors.docker.engine import Engine
-from workers.executors.docker.rules.documents import Container, Image, merge_fields
+from deployments.ensemble.workload.model import Workload
+from deployments.ensemble.workload.options import ARCHITECTURES, parse_platform_architecture
+from deployments.images.rules import OWN
+from workers.docker.engine import Engine
+from workers.docker.rules.documents import Container, Image, merge_fields
 
 # The further architectures that a processor runs.
 COMPATIBLE_ARCHITECTURES: Final = {"amd64": {"386"}, "arm64": {"arm"}}

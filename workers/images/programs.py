@@ -12,7 +12,7 @@ from docker.errors import ImageNotFound
 
 from capabilities.config.numbers import NUMBERS
 from node.workers.locks import hold_file_lock
-from workers.executors.docker.engine import Engine
+from workers.docker.engine import Engine
 from workers.images import base
 from workers.images.base_files import BaseImageLayer, list_shared_libraries
 

@@ -8,13 +8,13 @@ from typing import ClassVar
 from docker.utils import parse_repository_tag
 
 from capabilities.config.numbers import NUMBERS
-from deployments.storage.image.rules import FETCH
-from node.machine.rules.quantities import format_mebibytes
+from deployments.images.rules import FETCH
+from node.machines.rules.quantities import format_mebibytes
 from node.workers.locks import hold_file_lock
 from node.workers.progress import REPORT_EVERY_S, Reporter
+from workers.docker.engine import Engine
+from workers.docker.rules.documents import EngineEvent
 from workers.executors.base import Cause, ExecutorError
-from workers.executors.docker.engine import Engine
-from workers.executors.docker.rules.documents import EngineEvent
 from workers.images import base as base_image
 from workers.images.engine_requests import stream_engine_request
 from workers.images.logins import RegistryAuth, load_operator_login

@@ -15,9 +15,9 @@ from typing import Final
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.atomic_files import write_atomically
-from deployments.storage.image.rules import PinnedImage
-from workers.executors.docker.engine import Engine
-from workers.executors.docker.rules.documents import Image
+from deployments.images.rules import PinnedImage
+from workers.docker.engine import Engine
+from workers.docker.rules.documents import Image
 from workers.executors.order import ExecutionRequest
 
 RECORD: Final = "brought"

@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from docker.utils import parse_repository_tag
 
 from capabilities.rules.product import DMS
-from node.machine.rules.quantities import format_mebibytes
+from node.machines.rules.quantities import format_mebibytes
+from workers.docker.engine import FULL_HINT
+from workers.docker.rules.documents import EngineEvent
 from workers.executors.base import Cause, EngineFaultError, ExecutorError
-from workers.executors.docker.engine import FULL_HINT
-from workers.executors.docker.rules.documents import EngineEvent
 
 DOWNLOAD_FRACTION = 0.8  # the fraction of the download in a layer's progress; the rest is unpacking
 DONE = {

@@ -4,11 +4,12 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
-from deployments.storage.image.rules import ALWAYS, NEVER, PinnedImage, list_digest_references
+from deployments.images.rules import ALWAYS, NEVER, PinnedImage, list_digest_references
+from workers.docker.engine import Engine
+from workers.docker.rules.documents import Image
 from workers.executors.base import Cause, ExecutorError
-from workers.executors.docker.engine import Engine
-from workers.executors.docker.rules.documents import Image
 from workers.executors.order import ExecutionRequest
+from workers.firewall.firewall import Firewall
 from workers.images import records
 from workers.images.access import ImageAccessStore, ImageDenial, find_image_denial
 from workers.images.base import REPOSITORY
@@ -16,7 +17,6 @@ from workers.images.building.build import ImageBuilder
 from workers.images.building.log import BuildLog
 from workers.images.checks import ensure_image_ready, find_engine_image
 from workers.images.platforms import choose_image_platform, inspect_image_for_platform
-from workers.network.firewall.firewall import Firewall
 
 
 class ImageSupplier:

@@ -1,9 +1,9 @@
 """Asks registries what their tags name. The engine does that, because it knows their certificates and mirrors."""
 
 from capabilities.rules.refusal import Refusal
-from deployments.spec.ensemble.workload.model import Workload
+from deployments.ensemble.workload.model import Workload
 from workers.executors.base import ExecutorError
-lazy from workers.executors.docker.folders import ENGINE
+lazy from workers.docker.folders import ENGINE
 lazy from workers.images.checks import fetch_registry_digest
 
 

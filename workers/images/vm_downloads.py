@@ -6,12 +6,12 @@ from functools import partial
 from django.conf import settings
 
 from capabilities.rules.refusal import Refusal
+from deployments.images.services import require_disk_image_space
 from deployments.models import VmImage
-from deployments.storage.image.services import require_disk_image_space
 from node.models import Node
 from workers.images.maintenance import describe_image_space_problem
-from workers.storage.files.downloads import ensure_downloaded
-from workers.storage.files.store import BundleStore
+from workers.uploads.downloads import ensure_downloaded
+from workers.uploads.store import BundleStore
 
 PROGRESS_EVERY_S = 2.0
 

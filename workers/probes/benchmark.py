@@ -18,8 +18,8 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-from node.capability.rules import benchmark
-from node.capability.rules.benchmark import BenchmarkOutputError, Figure, build_benchmark_figure
+from node.profile.rules import benchmark
+from node.profile.rules.benchmark import BenchmarkOutputError, Figure, build_benchmark_figure
 from node.workers.stopping import raise_if_stopping
 from workers.probes import gpu_copies
 from workers.probes.gpu_driver import DriverError, call_driver

@@ -7,7 +7,7 @@ from pathlib import Path
 import psutil
 
 from capabilities.rules.units import parse_binary_size
-from node.machine.rules.resources import CpuTraits, normalize_architecture
+from node.machines.rules.resources import CpuTraits, normalize_architecture
 from workers.probes import cgroup
 
 _MODEL_KEYS = ("model name", "Processor", "cpu model", "Hardware")

@@ -11,7 +11,7 @@ from typing import Any
 lazy import maxminddb
 
 from capabilities.rules.refusal import Refusal
-from node.capability.rules.location import CONTINENT_BY_CODE, COORDINATES_KM, parse_coordinates
+from node.profile.rules.location import CONTINENT_BY_CODE, COORDINATES_KM, parse_coordinates
 
 VARIABLE = "DMS_GEOIP_MMDB"
 

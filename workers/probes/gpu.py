@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Any
 
 from capabilities.config.numbers import NUMBERS
-from node.machine.rules.gpus import NVIDIA, Gpu, get_gpu_root, normalize_pci_address
-from node.machine.rules.hardware import GpuUse
+from node.machines.rules.gpus import NVIDIA, Gpu, get_gpu_root, normalize_pci_address
+from node.machines.rules.hardware import GpuUse
 from workers.probes import gpu_nvidia
 from workers.probes.cgroup import read_kernel_file
 from workers.probes.gpu_driver import DriverError

@@ -13,8 +13,8 @@ from typing import Any, Final
 
 import psutil
 
-from node.machine.rules.gpus import NVIDIA, Gpu, GpuTraits
-from node.machine.rules.hardware import GpuUse
+from node.machines.rules.gpus import NVIDIA, Gpu, GpuTraits
+from node.machines.rules.hardware import GpuUse
 from workers.probes.cgroup import read_kernel_file
 from workers.probes.gpu_driver import DriverError, call_driver
 from workers.probes.wsl import is_wsl

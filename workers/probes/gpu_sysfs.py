@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from node.machine.rules.gpus import AMD, INTEL, Gpu, GpuTraits
-from node.machine.rules.hardware import GpuUse
+from node.machines.rules.gpus import AMD, INTEL, Gpu, GpuTraits
+from node.machines.rules.hardware import GpuUse
 from workers.probes.cgroup import read_kernel_file
 
 SYSFS_VENDORS = {"0x1002": AMD, "0x8086": INTEL}

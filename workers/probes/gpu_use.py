@@ -12,10 +12,10 @@ from typing import Any
 import psutil
 
 from capabilities.config.numbers import NUMBERS
-from deployments.lifecycle.allocation.rules.usage import GpuPortion
-from node.machine.rules.gpu_state import compute_desktop_bytes
-from node.machine.rules.gpus import Gpu
-from node.machine.rules.hardware import GpuUse
+from deployments.allocations.rules.usage import GpuPortion
+from node.machines.rules.gpu_state import compute_desktop_bytes
+from node.machines.rules.gpus import Gpu
+from node.machines.rules.hardware import GpuUse
 from workers.probes.gpu import list_gpu_uses
 from workers.probes.gpu_nvidia import GpuProcess, read_gpu_processes
 

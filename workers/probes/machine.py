@@ -12,9 +12,9 @@ import psutil
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.full_disk import find_engine_root
-from node.capability.rules.benchmark import Figure
-from node.machine.rules.hardware import HardwareDocument, HardwareFacts, MachineUsage, UsageDocument
+from node.machines.rules.hardware import HardwareDocument, HardwareFacts, MachineUsage, UsageDocument
 from node.outside import Interface
+from node.profile.rules.benchmark import Figure
 from workers.probes import cgroup, cpu, gpu, screen, wsl
 from workers.probes.benchmark import benchmark_machine
 from workers.probes.network import detect_own_address, is_port_busy
@@ -70,7 +70,7 @@ class MachineProbe:
         ).document()
 
     def benchmark(self, budget_s: float) -> dict[str, Figure]:
-        """Measure the machine within the time (`node.capability.rules.benchmark.FIGURE_LABELS`)."""
+        """Measure the machine within the time (`node.profile.rules.benchmark.FIGURE_LABELS`)."""
         return benchmark_machine(self.work, budget_s, max(1, round(cpu.count_usable_centicores() / 100)))
 
     def interfaces(self) -> list[Interface]:

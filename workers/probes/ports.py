@@ -15,7 +15,7 @@ from capabilities.config.numbers import NUMBERS
 from node.outside import OUTSIDE
 from workers.executors.base import ExecutorError
 from workers.probes.network import detect_own_address, is_port_busy
-lazy from workers.executors.docker.engine import Engine
+lazy from workers.docker.engine import Engine
 
 
 def list_site_ports() -> dict[int, str]:

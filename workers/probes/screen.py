@@ -2,8 +2,8 @@
 
 from collections.abc import Iterable
 
-from node.machine.rules.gpus import get_gpu_root
-from node.machine.rules.hardware import GpuUse
+from node.machines.rules.gpus import get_gpu_root
+from node.machines.rules.hardware import GpuUse
 from workers.probes.cgroup import read_kernel_file
 from workers.probes.gpu_sysfs import SYSFS_VENDORS
 from workers.probes.wsl import is_wsl

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from node.machine.rules.gpus import get_gpu_root
+from node.machines.rules.gpus import get_gpu_root
 
 # The policy counts /dev/nvidia* as devices of the X server. The second boolean opens devices of all kinds.
 BOOLEANS: Final = ("container_use_xserver_devices", "container_use_devices")

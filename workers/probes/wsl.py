@@ -3,7 +3,7 @@
 from pathlib import Path
 from typing import Final
 
-from node.machine.rules.gpus import get_gpu_root
+from node.machines.rules.gpus import get_gpu_root
 
 # This one device file leads to all cards.
 WSL_DEVICE: Final = "dxg"

@@ -19,12 +19,12 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.bids.rules.sampling import EVERYBODY, BidTally, Wave, plan_next_wave, start_tally
+from deployments.bids.services import rounds, sampling
+from deployments.bids.services.predecessors import list_sites_with_predecessors
+from deployments.bids.services.waiting import BID_LATE, BID_OFFLINE, wait_for_responses
 from deployments.models import BidRequest
-from deployments.placement.bids.rules.sampling import EVERYBODY, BidTally, Wave, plan_next_wave, start_tally
-from deployments.placement.bids.services import rounds, sampling
-from deployments.placement.bids.services.predecessors import list_sites_with_predecessors
-from deployments.placement.bids.services.waiting import BID_LATE, BID_OFFLINE, wait_for_responses
-from deployments.placement.services.choice import has_sufficient_bids
+from deployments.placement.choice import has_sufficient_bids
 from node.logger.rules.context import wrap_with_current_context
 from node.models import Peer
 from node.peers.rules.delivery import Unreachable

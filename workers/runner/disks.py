@@ -6,13 +6,13 @@ from functools import partial
 
 from deployments.models import Allocation
 from deployments.rules.limits import choose_overusers_to_stop, compute_overuse, describe_overuse_stop
-from node.machine.rules.ledger import LedgerView
-from node.machine.rules.quantities import format_byte_size
-from node.machine.services.ledger import ledger
+from node.machines.rules.ledger import LedgerView
+from node.machines.rules.quantities import format_byte_size
+from node.machines.services.ledger import ledger
 from node.models import Node
 from workers.executors.base import Cause, ExecutorError
 from workers.runner.request import get_allocation_executor
-from workers.storage.volume.limits import (
+from workers.volumes.limits import (
     compute_allocation_limits,
     find_largest_disk_use,
     is_near_limit,

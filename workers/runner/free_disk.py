@@ -12,8 +12,9 @@ from uuid import UUID
 from django.core.cache import cache
 
 from capabilities.config.numbers import NUMBERS
-from deployments.lifecycle.allocation.rules.stop_timeout import resolve_stop_timeout_s
+from deployments.allocations.rules.stop_timeout import resolve_stop_timeout_s
 from deployments.models import Allocation
+from deployments.results.versions import measure_newest_version
 from deployments.rules.free_disk import (
     DiskPool,
     DiskUse,
@@ -23,22 +24,21 @@ from deployments.rules.free_disk import (
     estimate_disk_limit,
     find_emptiest_pool,
 )
-from deployments.storage.results.versions import measure_newest_version
-from node.capability.rules.preferences import get_guest_grace_s
-from node.machine.rules.quantities import format_byte_size
+from node.machines.rules.quantities import format_byte_size
 from node.models import Node, Volume
-from node.volume.caches import list_caches
-from node.volume.rules import compute_settled_bytes
+from node.profile.rules.preferences import get_guest_grace_s
+from node.volumes.caches import list_caches
+from node.volumes.rules import compute_settled_bytes
+from workers.caches.maintenance import maintain_caches
+from workers.caches.projects import reclaim_project_space
+from workers.caches.services import get_overfull_marker
 from workers.executors.base import Cause, Executor, ExecutorError
 from workers.executors.commands import CommandTimeoutError
+from workers.results.changes import load_uploaded_entries
+from workers.results.snapshot_folders import reclaim_snapshot_space
 from workers.runner.request import get_allocation_executor
-from workers.storage.cache.maintenance import maintain_caches
-from workers.storage.cache.projects import reclaim_project_space
-from workers.storage.cache.services import get_overfull_marker
-from workers.storage.results.changes import load_uploaded_entries
-from workers.storage.results.snapshot_folders import reclaim_snapshot_space
-from workers.storage.volume.disk_pools import measure_disk_pools, measure_real_disk
-from workers.storage.volume.limits import is_near_limit, warn_near_disk_limit
+from workers.volumes.disk_pools import measure_disk_pools, measure_real_disk
+from workers.volumes.limits import is_near_limit, warn_near_disk_limit
 
 logger = logging.getLogger(__name__)
 MEASUREMENT_KEPT_S: Final = 86_400

@@ -10,10 +10,10 @@ from typing import Final
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from deployments.lifecycle.allocation.rules.assignments import ExecutionEnd
-from deployments.lifecycle.allocation.services.assignments import list_instances_to_kill
+from deployments.allocations.rules.assignments import ExecutionEnd
+from deployments.allocations.services.assignments import list_instances_to_kill
+from deployments.ensemble.model import AllocationType
 from deployments.rules.progress import build_blocked_progress
-from deployments.spec.ensemble.model import AllocationType
 from workers.runner.job import REPEATED_STEPS_S, InstanceWork
 
 # A try reads the results again up to the file that does not fit, so the pause grows with the time that this takes.

@@ -19,21 +19,21 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.lifecycle.allocation.rules.assignments import ExecutionEnd
+from deployments.allocations.rules.assignments import ExecutionEnd
 from deployments.models import Allocation
 from deployments.rules.failures import CRASHES, Cause
-from node.machine.rules.gpu_state import NOT_REPORTED, GpuStatus, make_gpu_key
-from node.machine.rules.gpus import NVIDIA, Gpu
-from node.machine.rules.hardware import GpuUse, HardwareFacts
-from node.machine.services.gpus import clear_gpu_fault, read_gpu_states, record_gpu_fault
-from node.machine.services.hardware import record_usage_sample, require_machine_probe, require_machine_usage
-from node.machine.services.ledger import find_onboarding
+from node.machines.rules.gpu_state import NOT_REPORTED, GpuStatus, make_gpu_key
+from node.machines.rules.gpus import NVIDIA, Gpu
+from node.machines.rules.hardware import GpuUse, HardwareFacts
+from node.machines.services.gpus import clear_gpu_fault, read_gpu_states, record_gpu_fault
+from node.machines.services.hardware import record_usage_sample, require_machine_probe, require_machine_usage
+from node.machines.services.ledger import find_onboarding
 from node.models import Node
 from node.selectors import read_row_resources
 from node.statements.resources import GpuRecovered
+from workers.docker.nvidia import list_device_ids
+from workers.docker.self_test import TrialError, find_gpu_problem
 from workers.executors.base import ExecutorError
-from workers.executors.docker.nvidia import list_device_ids
-from workers.executors.docker.self_test import TrialError, find_gpu_problem
 from workers.probes.cuda_health import run_test_computation
 from workers.probes.wsl import is_wsl
 from workers.runtime.boot import detect_last_resume

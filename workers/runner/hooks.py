@@ -2,14 +2,14 @@
 
 from django.utils import timezone
 
+from deployments.ensemble.workload.hooks import PRE_STOP_MIN_S
 from deployments.models import Allocation
 from deployments.remote.services.jobs import compute_stop_grace_s
 from deployments.rules.events import FIELD_MAX
+from deployments.secrets.services import load_secret_masks
 from deployments.services.timeline import record_node_notice
-from deployments.spec.ensemble.workload.hooks import PRE_STOP_MIN_S
 from deployments.statements.service_notices import PreStopHooksFailed, PreStopHooksNotAllowed
-from deployments.storage.secret.services import load_secret_masks
-from node.allowance.services import load_allowance_names
+from node.allowances.services import load_allowance_names
 from workers.executors.base import Runtime
 from workers.runner.job import InstanceWork
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final, TypedDict
 
 from capabilities.config.numbers import NUMBERS
-from deployments.lifecycle.allocation.rules.assignments import InstanceReport, ReportReceipt
+from deployments.allocations.rules.assignments import InstanceReport, ReportReceipt
 from deployments.models import Allocation
 from deployments.rules.progress import NO_PROGRESS, Progress, ProgressKind
 from node.workers.stopping import raise_if_stopping

@@ -3,9 +3,9 @@
 from collections.abc import Mapping
 from datetime import datetime
 
-from deployments.lifecycle.allocation.services.kept_containers import list_kept_containers
+from deployments.allocations.services.kept_containers import list_kept_containers
 from deployments.models import Allocation
-from node.machine.services.kept_containers import delete_kept_container_rows
+from node.machines.services.kept_containers import delete_kept_container_rows
 from node.models import KeptContainer, Node
 from workers.executors.base import ExecutionState, Executor, Runtime
 

@@ -12,20 +12,20 @@ from contextlib import contextmanager, suppress
 from django.conf import settings
 
 from capabilities.config.numbers import NUMBERS
-from deployments.lifecycle.allocation.services.names import (
+from deployments.models import Allocation
+from deployments.networks.names import (
     find_layout_executor,
     has_running_substitute,
     load_name_layout,
     resolve_drain_period_s,
 )
-from deployments.models import Allocation
 from deployments.rules.progress import NO_PROGRESS
 from node.selectors import get_local_node_ids
 from node.workers.locks import hold_file_lock
 from workers.executors.base import ExecutorError
 from workers.executors.registry import get_executors
-from workers.network import membership_sync
-from workers.network.firewall.egress import apply_deployment_egress
+from workers.firewall.egress import apply_deployment_egress
+from workers.networks import membership_sync
 from workers.runner.job import InstanceWork
 from workers.runner.request import get_allocation_executor
 

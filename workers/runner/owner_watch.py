@@ -4,9 +4,9 @@ from collections.abc import Iterable
 from datetime import datetime
 
 from capabilities.config.numbers import NUMBERS
-from deployments.remote.lending.services import reclaim_gpus
-from node.machine.rules.gpu_state import make_gpu_key
-from node.machine.rules.gpus import Gpu
+from deployments.lending.services import reclaim_gpus
+from node.machines.rules.gpu_state import make_gpu_key
+from node.machines.rules.gpus import Gpu
 from node.models import Node
 from node.selectors import find_onboarded_resources
 

@@ -1,7 +1,7 @@
 """Applies the allowance for the public ports of guests at each start. It may have changed since the placement."""
 
 from deployments.models import Allocation
-from deployments.placement.services.commit import assign_local_ports
+from deployments.placement.commit import assign_local_ports
 from deployments.rules.ports import has_closed_port
 from deployments.services.timeline import record_node_notice
 from deployments.statements.service_notices import PublicPortsClosed

@@ -2,19 +2,19 @@
 
 from functools import partial
 
-from deployments.lifecycle.allocation.rules.assignments import PreparedReport
-from deployments.lifecycle.allocation.rules.readiness import UNKNOWN
-from deployments.lifecycle.allocation.services.names import build_replicas_filter
+from deployments.allocations.rules.assignments import PreparedReport
+from deployments.allocations.rules.readiness import UNKNOWN
+from deployments.ensemble.model import START_FIRST, UpdateSpec
 from deployments.models import Allocation
+from deployments.networks.names import build_replicas_filter
 from deployments.rules.versions import ONE_WRITER
-from deployments.spec.ensemble.model import START_FIRST, UpdateSpec
 from workers.executors.order import ExecutionRequest
 from workers.images.maintenance import run_reclaiming_disk
+from workers.logs.source import AttemptLog, store_attempt_log
 from workers.runner.job import InstanceWork, build_attempt_fields
 from workers.runner.request import build_execution_request, get_allocation_executor
-from workers.storage.files.inputs import attach_input_files
-from workers.storage.secret.delivery import attach_secrets
-from workers.streams.log.source import AttemptLog, store_attempt_log
+from workers.secrets.delivery import attach_secrets
+from workers.uploads.inputs import attach_input_files
 
 
 def prepare_attempt(job: InstanceWork) -> PreparedReport:

@@ -6,17 +6,17 @@ from typing import Final
 
 from django.utils import timezone
 
-from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import LogPiece
+from deployments.ensemble.model import AllocationType
+from deployments.jobs.progress_services import store_progress_bar
+from deployments.jobs.rules.progress import find_newest_bar
+from deployments.logs.rules.query import LogQuery
+from deployments.logs.rules.text import LogPiece
 from deployments.models import Allocation
-from deployments.monitoring.progress.rules import find_newest_bar
-from deployments.monitoring.progress.services import store_progress_bar
-from deployments.spec.ensemble.model import AllocationType
-from deployments.storage.secret.rules.masking import render_placeholders
-from deployments.storage.secret.services import load_secret_masks
+from deployments.secrets.rules.masking import render_placeholders
+from deployments.secrets.services import load_secret_masks
 from workers.executors.base import ExecutorError
-from workers.streams.log.excerpts import read_log_folder
-from workers.streams.log.storage import get_attempt_folder, read_live_log
+from workers.logs.excerpts import read_log_folder
+from workers.logs.storage import get_attempt_folder, read_live_log
 
 logger = logging.getLogger(__name__)
 # Log files are read by their size. An engine's log can only be read by lines, each of which has at most 16 KiB.

@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from typing import Final
 
 from capabilities.models import Identity
-from deployments.lifecycle.version.selectors import find_readable_ensemble
+from deployments.ensemble.model import AllocationSpec
 from deployments.models import Allocation, Deployment
-from deployments.spec.ensemble.model import AllocationSpec
+from deployments.versions.selectors import find_readable_ensemble
 from workers.executors.order import ProxyGrant
 
 # The machine on which another allocation of the deployment has its public ports.

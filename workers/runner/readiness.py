@@ -5,8 +5,8 @@ from datetime import datetime, timedelta
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from deployments.lifecycle.allocation.rules import readiness
-from deployments.lifecycle.allocation.services.uptime import (
+from deployments.allocations.rules import readiness
+from deployments.allocations.services.uptime import (
     list_up_candidates,
     mark_allocations_up,
     record_not_up_reason,

@@ -11,7 +11,7 @@ from enum import StrEnum
 from typing import Final
 
 from capabilities.rules.supplies import Holder, Holdings
-from deployments.lifecycle.allocation.rules.assignments import Assignment, DesiredAction
+from deployments.allocations.rules.assignments import Assignment, DesiredAction
 
 
 class ActionKind(StrEnum):

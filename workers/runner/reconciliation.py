@@ -13,26 +13,26 @@ from datetime import datetime
 
 from django.utils import timezone
 
-from deployments.engine.freed_resources import complete_drain_if_empty, handle_freed_resources
-from deployments.engine.sweeps import list_advanceable_deployments
-from deployments.lifecycle.allocation.services.assignments import list_instances_to_kill
-from deployments.lifecycle.allocation.services.idle import check_idle_gpus
-from deployments.lifecycle.allocation.services.kept_containers import (
+from deployments.allocations.services.assignments import list_instances_to_kill
+from deployments.allocations.services.idle import check_idle_gpus
+from deployments.allocations.services.kept_containers import (
     list_kept_containers,
     map_kept_containers,
 )
-from deployments.lifecycle.allocation.services.lifecycle import select_allocation_relations
-from deployments.lifecycle.allocation.services.names import list_deployments_with_layout
-from deployments.lifecycle.nodes.services.notice import sync_eviction_notices
-from deployments.lifecycle.nodes.services.reconciliation import repair_ledger
+from deployments.allocations.services.lifecycle import select_allocation_relations
+from deployments.engine.freed_resources import complete_drain_if_empty, handle_freed_resources
+from deployments.engine.sweeps import list_advanceable_deployments
+from deployments.machines.notice import sync_eviction_notices
+from deployments.machines.reconciliation import repair_ledger
 from deployments.models import Allocation, Deployment
 from deployments.monitoring.tracing import trace_deployment
+from deployments.networks.names import list_deployments_with_layout
 from deployments.remote.services.part_responses import release_abandoned_part_claims
 from deployments.rules import states
 from deployments.services.stop import list_overdue_attempts, stop_overdue_deployments
 from node.hosts.rules.lease import get_own_leader_term
 from node.logger.rules.context import bind_log_ids
-from node.machine.rules.gpus import Gpu
+from node.machines.rules.gpus import Gpu
 from node.models import Node
 from node.selectors import find_onboarded_resources, host_node
 from node.workers.claims import detect_ended_workers
@@ -47,12 +47,12 @@ from workers.executors.base import (
     Runtime,
 )
 from workers.executors.registry import get_executors
+from workers.logs.storage import store_attempt_log
+from workers.results.held_executions import release_held_executions
 from workers.runner.gpu_faults import list_attempts_on
 from workers.runner.kept_containers import reconcile_kept_containers
 from workers.runner.names import try_sync_names
 from workers.runner.sync import NodeRunner
-from workers.storage.results.held_executions import release_held_executions
-from workers.streams.log.storage import store_attempt_log
 
 logger = logging.getLogger(__name__)
 

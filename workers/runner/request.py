@@ -6,35 +6,35 @@ from pathlib import Path
 
 from django.conf import settings
 
-from deployments.access.firewall.selectors import adapt_environment_to_egress, compute_deployment_egress
-from deployments.lifecycle.allocation.rules.names import build_instance_names, list_subnet_attachments
-from deployments.lifecycle.allocation.rules.stop_timeout import resolve_stop_timeout_s
-from deployments.lifecycle.rights.rules import ContainerRights
-from deployments.lifecycle.rights.services import resolve_container_rights
-from deployments.lifecycle.version.selectors import load_version_ensemble
+from deployments.allocations.rules.stop_timeout import resolve_stop_timeout_s
+from deployments.allowances.rights import resolve_container_rights
+from deployments.allowances.rules.confinement import list_execution_violations
+from deployments.allowances.rules.rights import ContainerRights
+from deployments.caches.selectors import has_cache
+from deployments.ensemble.model import NO_EGRESS, AllocationSpec
+from deployments.firewall.selectors import adapt_environment_to_egress, compute_deployment_egress
+from deployments.images.retention import record_instance_image, resolve_pinned_image
+from deployments.lending.pauses import find_guest_grace_s
 from deployments.models import Allocation, Deployment
-from deployments.remote.lending.pauses import find_guest_grace_s
-from deployments.rules.confinement import list_execution_violations
+from deployments.networks.rules.names import build_instance_names, list_subnet_attachments
 from deployments.rules.pins import load_pins
 from deployments.services.timeline import record_node_notice
-from deployments.spec.ensemble.model import NO_EGRESS, AllocationSpec
 from deployments.statements.service_notices import DefaultRightsWithdrawn
-from deployments.storage.cache.selectors import has_cache
-from deployments.storage.image.retention import record_instance_image, resolve_pinned_image
-from node.allowance.services import build_allowance_hint, load_allowance_names
+from deployments.versions.selectors import load_version_ensemble
+from node.allowances.services import build_allowance_hint, load_allowance_names
 from node.firewall.rules.egress import Egress, Reach
+from workers.caches.folders import get_cache_folder
 from workers.executors.base import Cause, Executor, ExecutorError
 from workers.executors.order import ExecutionRequest, WorkOrder
 from workers.executors.registry import get_executors
+from workers.firewall.watch import require_verified_firewall
 from workers.images.maintenance import describe_image_space_problem
-from workers.network.firewall.watch import require_verified_firewall
 from workers.runner.job import InstanceWork
 from workers.runner.proxies import get_proxy_grant
-from workers.storage.cache.folders import get_cache_folder
-from workers.storage.volume.disk_pools import measure_real_disk
-from workers.storage.volume.folders import get_owner_folder, prepare_volume_mounts
-from workers.storage.volume.limits import compute_allocation_limits
-from workers.storage.volume.machine_user import apply_machine_user
+from workers.volumes.disk_pools import measure_real_disk
+from workers.volumes.folders import get_owner_folder, prepare_volume_mounts
+from workers.volumes.limits import compute_allocation_limits
+from workers.volumes.machine_user import apply_machine_user
 
 
 def get_attempt_work_dir(allocation: Allocation) -> Path:

@@ -10,18 +10,18 @@ from datetime import datetime
 
 from django.utils import timezone
 
-from deployments.lifecycle.allocation.rules.usage import GpuPortion, compute_cpu_percent
-from deployments.lifecycle.allocation.services.samples import is_first_in_step, store_allocation_samples
+from deployments.allocations.rules.usage import GpuPortion, compute_cpu_percent
+from deployments.allocations.services.samples import is_first_in_step, store_allocation_samples
+from deployments.ensemble.model import AllocationType
 from deployments.models import Allocation, AllocationSample
 from deployments.rules.limits import choose_overusers_to_stop, compute_overuse, describe_overuse_stop
-from deployments.spec.ensemble.model import AllocationType
-from node.capability.rules.preferences import INTERRUPTIBLE
-from node.machine.rules.gpus import Gpu
-from node.machine.rules.quantities import format_byte_size
-from node.machine.services.ledger import record_excess_memory
+from node.machines.rules.gpus import Gpu
+from node.machines.rules.quantities import format_byte_size
+from node.machines.services.ledger import record_excess_memory
 from node.models import Node
+from node.profile.rules.preferences import INTERRUPTIBLE
 from node.selectors import find_onboarded_resources
-from node.volume.services import sum_charges_by_allocation
+from node.volumes.services import sum_charges_by_allocation
 from workers.executors.base import Cause, ExecutionStats, Executor, ExecutorError
 from workers.executors.registry import get_executors
 from workers.probes.gpu_use import GpuSnapshot, take_gpu_snapshot

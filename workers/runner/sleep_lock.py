@@ -7,10 +7,10 @@ from typing import Final
 
 from django.utils import timezone
 
+from deployments.lending.pauses import list_pauses
 from deployments.models import Allocation
-from deployments.remote.lending.pauses import list_pauses
-from node.capability.rules.preferences import KEEP_AWAKE
 from node.models import Node
+from node.profile.rules.preferences import KEEP_AWAKE
 from node.workers.stopping import STOPPING
 from workers.probes.power import INHIBIT_SLEEP, is_on_battery
 from workers.runtime.threads import run_in_thread

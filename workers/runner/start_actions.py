@@ -11,35 +11,38 @@ from django.db import Error as DatabaseFault
 from django.utils import timezone
 
 from capabilities.rules.full_disk import find_disk_full_refusal
-from deployments.access.subnet.services import describe_link_wait
-from deployments.lifecycle.allocation.rules.assignments import (
+from deployments.allocations.rules.assignments import (
     ExecutionEnd,
     InstanceReport,
     ReportReceipt,
     StartedReport,
 )
-from deployments.lifecycle.allocation.rules.start_faults import (
+from deployments.allocations.rules.start_faults import (
     StartFault,
     choose_retry_pause_s,
     is_waited_out,
 )
-from deployments.lifecycle.allocation.services.recovery import (
+from deployments.allocations.services.recovery import (
     list_lower_level_executions,
     preview_next_attempt,
 )
 from deployments.models import Allocation
+from deployments.networks.services import describe_link_wait
 from deployments.rules.events import EventKind
 from deployments.rules.progress import Progress, ProgressKind, build_blocked_progress
+from deployments.secrets.services import load_secret_masks
 from deployments.services.timeline import is_on_timeline, record_timeline_event
-from deployments.statements.volumes import WaitsForVolumeFiles, describe_missing_volume
-from deployments.storage.secret.services import load_secret_masks
-from deployments.storage.volume.services import describe_stopping_writer
-from deployments.storage.volume.unnamed import VolumeBusyError, record_unused_volumes
+from deployments.volumes.services import describe_stopping_writer
+from deployments.volumes.statements import WaitsForVolumeFiles, describe_missing_volume
+from deployments.volumes.unnamed import VolumeBusyError, record_unused_volumes
+from workers.caches.maintenance import maintain_caches
+from workers.caches.services import use_cache_from_start
 from workers.executors.base import Cause, EngineFaultError, Execution, ExecutionState, ExecutorError
 from workers.executors.order import ExecutionRequest
 from workers.executors.registry import get_executors
 from workers.images.maintenance import run_reclaiming_disk
-from workers.network import membership_sync
+from workers.networks import membership_sync
+from workers.results.restoring import ResultsUnavailableError
 from workers.runner import names, preparation
 from workers.runner.gpu_faults import require_working_gpus
 from workers.runner.health.runner import HEALTH_WAKEUP
@@ -47,18 +50,15 @@ from workers.runner.job import ActionSteps, InstanceWork, build_attempt_fields
 from workers.runner.ports import update_guest_ports
 from workers.runner.request import build_execution_request, get_allocation_executor
 from workers.runner.stop_actions import finish_attempt, schedule_orphan_removal
-from workers.storage.cache.maintenance import maintain_caches
-from workers.storage.cache.services import use_cache_from_start
-from workers.storage.files.inputs import attach_input_files
-from workers.storage.results.restoring import ResultsUnavailableError
-from workers.storage.secret.delivery import SecretsUnavailableError, attach_secrets
-from workers.storage.volume.services import (
+from workers.secrets.delivery import SecretsUnavailableError, attach_secrets
+from workers.uploads.inputs import attach_input_files
+from workers.volumes.services import (
     VOLUME_METER,
     describe_volume_copy_wait,
     find_missing_volume,
     may_use_volumes,
 )
-from workers.storage.volume.unnamed import UnnamedVolumes
+from workers.volumes.unnamed import UnnamedVolumes
 
 logger = logging.getLogger(__name__)
 # By execution id, the monotonic times of the failed tries that count towards a limit.

@@ -9,22 +9,26 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.rules.full_disk import find_disk_full_refusal
-from deployments.lifecycle.allocation.rules.assignments import EndedReport, ExecutionEnd
-from deployments.lifecycle.allocation.rules.stop_timeout import resolve_stop_timeout_s
-from deployments.lifecycle.allocation.services.assignments import list_instances_to_kill
-from deployments.lifecycle.allocation.services.checkpoints import KEEP_RESULTS
+from deployments.allocations.rules.assignments import EndedReport, ExecutionEnd
+from deployments.allocations.rules.stop_timeout import resolve_stop_timeout_s
+from deployments.allocations.services.assignments import list_instances_to_kill
+from deployments.lending.pauses import find_eviction_grace_s
 from deployments.models import Allocation
-from deployments.remote.lending.pauses import find_eviction_grace_s
 from deployments.remote.services.jobs import compute_stop_grace_s
+from deployments.results.checkpoints import KEEP_RESULTS
 from deployments.rules.states import Desired
-from deployments.storage.secret.services import load_secret_masks
-from node.machine.services.kept_containers import REMOVE_UNWANTED
+from deployments.secrets.services import load_secret_masks
+from node.machines.services.kept_containers import REMOVE_UNWANTED
 from node.storage.rules import StorageKind
 from node.storage.selectors import is_storage_in_use, load_storage_location
 from node.wake import NETWORK_QUEUE, enqueue_now, format_node_queue
 from node.workers.rules import is_on_worker_node
 from node.workers.stopping import raise_if_stopping
+from workers.caches.services import release_cache
 from workers.executors.base import Cause, Execution, ExecutionState, ExecutorError
+from workers.lending import measure_guest_output
+from workers.logs.source import store_attempt_log
+from workers.results.saving import DiskFullError, store_attempt_results
 from workers.runner import names
 from workers.runner.full_disk import DiskWait
 from workers.runner.gpu_faults import examine_gpus_after
@@ -33,13 +37,9 @@ from workers.runner.job import ActionSteps, InstanceWork, build_attempt_fields
 from workers.runner.kept_containers import measure_if_kept, remove_unless_kept
 from workers.runner.progress_bars import store_final_progress_bar
 from workers.runner.request import get_allocation_executor
-from workers.storage.cache.services import release_cache
-from workers.storage.files.guest_outputs import measure_guest_output
-from workers.storage.files.volume_bundles import revert_bundle_merges
-from workers.storage.results.saving import DiskFullError, store_attempt_results
-from workers.storage.volume.services import VOLUME_METER
-from workers.storage.volume.unnamed import rescue_engine_volumes
-from workers.streams.log.source import store_attempt_log
+from workers.volumes.bundles import revert_bundle_merges
+from workers.volumes.services import VOLUME_METER
+from workers.volumes.unnamed import rescue_engine_volumes
 
 logger = logging.getLogger(__name__)
 KILLED_EXIT_CODE: Final = 137

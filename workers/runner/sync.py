@@ -14,17 +14,17 @@ from uuid import UUID
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from deployments.engine.apply import CLEAN_UP_TASK
-from deployments.lifecycle.allocation.rules.assignments import (
+from deployments.allocations.rules.assignments import (
     Assignment,
     EndedReport,
     ProgressReport,
     ReportReceipt,
 )
-from deployments.lifecycle.allocation.services.assignments import list_node_assignments
-from deployments.lifecycle.allocation.services.lifecycle import select_allocation_relations
-from deployments.lifecycle.allocation.services.reports import store_instance_reports
-from deployments.lifecycle.allocation.services.wakeups import SYNC_TASK, wake_nodes
+from deployments.allocations.services.assignments import list_node_assignments
+from deployments.allocations.services.lifecycle import select_allocation_relations
+from deployments.allocations.services.reports import store_instance_reports
+from deployments.allocations.services.wakeups import SYNC_TASK, wake_nodes
+from deployments.engine.apply import CLEAN_UP_TASK
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.rules.progress import NO_PROGRESS, Progress, parse_progress_kind

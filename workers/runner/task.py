@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping
 from contextvars import Context
 from typing import Final
 
-from deployments.lifecycle.allocation.rules.assignments import InstanceReport, ReportReceipt
+from deployments.allocations.rules.assignments import InstanceReport, ReportReceipt
 from deployments.monitoring.tracing import trace_deployment
 from node.logger.rules.context import bind_log_ids
 from node.workers.stopping import Interrupted, raise_if_stopping

@@ -19,8 +19,8 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import is_same_version
-from deployments.lifecycle.nodes.services import loss
-from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat
+from deployments.machines import loss
+from deployments.machines.loss import handle_node_heartbeat
 from node.hosts.rules.lease import read_boot_clock_s
 from node.models import Node
 from node.outside import OUTSIDE

@@ -13,7 +13,7 @@ from capabilities.key.rules.did import encode_did_key
 from capabilities.rules.refusal import Refusal
 from deployments.remote.services.part_responses import release_abandoned_part_claims
 from node.hosts.rules.lease import read_boot_clock_s
-from node.machine.services.hardware import (
+from node.machines.services.hardware import (
     WORKER_STARTED,
     record_hardware_facts,
     record_node_event,

@@ -33,10 +33,10 @@ from deployments.models import (
 )
 from deployments.remote.services.parts import SETTLED
 from deployments.rules import states
-from node.capability.rules.preferences import INTERRUPTIBLE
 from node.firewall.rules.standing import State as FirewallState
 from node.hosts.selectors import get_leader_node
 from node.models import Delivery, Node, Notice, Outgoing
+from node.profile.rules.preferences import INTERRUPTIBLE
 from node.workers.selectors import NODE_LOST_TIMEOUT
 from workers.runtime.schedule import Subject
 

@@ -1,1 +1,1 @@
-"""The data on a node: volumes with their copies and backups, uploads, results and secrets."""
+"""The site's storage, a shared folder or S3. With one, the home is only a cache of what the site has accepted."""

@@ -12,23 +12,23 @@ from typing import Final, assert_never
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.access.logs.cursor import Cursor, pack_log_pieces
-from deployments.access.worker_interfaces import ExecCommand, OpenFailedError, Terminal
+from deployments.logs.rules.cursor import Cursor, pack_log_pieces
 from deployments.models import Allocation
+from deployments.worker_interfaces import ExecCommand, OpenFailedError, Terminal
+from workers.addresses.source import AllocationConnections
+from workers.addresses.streams import StreamPairProtocol, splice
+from workers.addresses.transport import CarriedTransport
+from workers.exec.terminals import AllocationTerminals
+from workers.logs.source import AllocationLogs
+from workers.logs.storage import get_attempt_folder
+from workers.results.snapshots import SiteSnapshots
 from workers.runtime.threads import run_in_thread
-from workers.storage.files.chunk_server import stream_bundle_chunks
-from workers.storage.results.snapshots import SiteSnapshots
-from workers.storage.secret.delivery import seal_secrets_for_node
-from workers.storage.site.attempts import pack_log
-from workers.storage.site.objects import open_scratch_file
+from workers.secrets.delivery import seal_secrets_for_node
+from workers.storage.attempts import pack_log
+from workers.storage.objects import open_scratch_file
 from workers.streams import stream_requests
 from workers.streams.channel import AsyncChannel, Channel, ChannelClosedError
-from workers.streams.connection.source import AllocationConnections
-from workers.streams.connection.streams import StreamPairProtocol, splice
-from workers.streams.connection.transport import CarriedTransport
-from workers.streams.log.source import AllocationLogs
-from workers.streams.log.storage import get_attempt_folder
-from workers.streams.terminals import AllocationTerminals
+from workers.uploads.chunk_server import stream_bundle_chunks
 
 PIECE_BYTES: Final = 65_536
 # Many nodes may start work at once, and each of these streams takes a connection to the database.

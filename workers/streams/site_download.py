@@ -9,8 +9,8 @@ from websockets.exceptions import ConnectionClosed
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.formats.bundle import decode_chunk_frames
 from deployments.remote.services.routing import RoutedResponse, route_to_destination
-from deployments.spec.formats.bundle import decode_chunk_frames
 from node.peers.services.sending import Destination
 from node.workers.stopping import raise_if_stopping, shut_down_socket_on_stop
 from workers.transport.sockets import SiteSocket

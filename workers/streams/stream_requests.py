@@ -3,8 +3,8 @@
 from dataclasses import dataclass
 from typing import Final, get_args
 
-from deployments.access.logs.query import LogQuery
-from deployments.access.worker_interfaces import ExecCommand
+from deployments.logs.rules.query import LogQuery
+from deployments.worker_interfaces import ExecCommand
 
 
 @dataclass(frozen=True, slots=True)

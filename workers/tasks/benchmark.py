@@ -3,7 +3,7 @@
 from celery import shared_task
 from django.utils import timezone
 
-from node.capability import benchmark
+from node.profile import benchmark
 from node.selectors import local_node
 from workers.runtime.task_locks import run_exclusively
 

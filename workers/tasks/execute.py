@@ -4,33 +4,33 @@ from contextlib import suppress
 
 from celery import shared_task
 
-from deployments.lifecycle.allocation.services.lifecycle import select_allocation_relations
+from deployments.allocations.services.lifecycle import select_allocation_relations
 from deployments.models import Allocation
 from node.logger.rules.context import with_log_id
-from node.machine.services.hardware import record_hardware_facts, record_usage_sample
-from node.machine.services.ledger import IMAGES
+from node.machines.services.hardware import record_hardware_facts, record_usage_sample
+from node.machines.services.ledger import IMAGES
 from node.models import Image
 from node.selectors import get_local_node_ids, local_node
-from node.volume.services import sum_charges_by_allocation
+from node.volumes.services import sum_charges_by_allocation
 from node.wake import enqueue_on_commit, format_node_queue
+from workers.caches.maintenance import clear_caches_if_disk_is_short
+from workers.caches.projects import sweep_projects
+from workers.datasets.copies import clean_dataset_copies
+from workers.exec.terminals import clean_up_lost_sessions
 from workers.executors.base import ExecutorError
 from workers.executors.registry import get_executors
 from workers.executors.services import record_executors
-from workers.network.firewall.egress import apply_deployment_egress
+from workers.firewall.egress import apply_deployment_egress
+from workers.results.snapshot_folders import remove_ended_snapshots
 from workers.runner import names, reconciliation
 from workers.runner.disks import enforce_disk_limit, evict_for_disk_pressure
 from workers.runner.free_disk import enforce_free_disk
 from workers.runner.sync import get_local_runner, get_node_runner
 from workers.runtime.pool import Lane
 from workers.runtime.task_locks import run_exclusively
-from workers.storage.cache.maintenance import clear_caches_if_disk_is_short
-from workers.storage.cache.projects import sweep_projects
-from workers.storage.dataset.copies import clean_dataset_copies
-from workers.storage.files.cleanup import clean_file_stores_if_due
-from workers.storage.results.snapshot_folders import remove_ended_snapshots
-from workers.storage.volume.services import VOLUME_METER
-from workers.streams.terminals import clean_up_lost_sessions
 from workers.tasks import subnet
+from workers.uploads.cleanup import clean_file_stores_if_due
+from workers.volumes.services import VOLUME_METER
 
 NETWORKS = Lane("networks", 8)
 

@@ -3,7 +3,7 @@
 from celery import shared_task
 
 from node.selectors import local_node
-from workers.network.firewall.watch import get_firewall_watch
+from workers.firewall.watch import get_firewall_watch
 from workers.runtime.task_locks import run_exclusively
 
 

@@ -7,11 +7,11 @@ from node.models import Image
 from node.selectors import local_node
 from node.wake import format_node_queue
 from node.workers.rules import is_on_worker_node
+from workers.caches.maintenance import maintain_caches
 from workers.images import maintenance, vm_downloads
 from workers.runner import reconciliation
 from workers.runtime.pool import Lane, build_holder_lookup, send_once
 from workers.runtime.task_locks import run_exclusively
-from workers.storage.cache.maintenance import maintain_caches
 
 PULLS = Lane("images", 4)
 

@@ -4,9 +4,9 @@ from celery import shared_task
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from node.capability.rules.location import AddressObservation, find_agreed_address
-from node.capability.services import record_observed_location
 from node.peers.services import host
+from node.profile.rules.location import AddressObservation, find_agreed_address
+from node.profile.services import record_observed_location
 from node.selectors import local_node
 from workers.probes.geoip import VARIABLE, find_geoip_database, geolocate_address
 from workers.runtime.task_locks import run_exclusively

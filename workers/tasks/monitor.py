@@ -11,20 +11,20 @@ from capabilities.audit.services import seal_pending_entries
 from capabilities.retention import apply_retention_rules
 from capabilities.rules.refusal import Refusal
 from capabilities.token.services import claim_expiry_warnings
-from deployments.access.subnet.clients.services import disconnect_stale_clients
 from deployments.engine.advance import deployment_advance
 from deployments.engine.sweeps import list_lost_node_deployments
-from deployments.lifecycle.nodes.services.loss import record_lost_nodes
-from deployments.lifecycle.notice.events import list_events_to_notify, notify_of_timeline_event
-from deployments.lifecycle.notice.health import notify_of_unhealthy_services
-from deployments.lifecycle.notice.limits import notify_of_quota_use, notify_of_runtime_limits
-from deployments.lifecycle.notice.offline import notify_of_offline_machines
+from deployments.machines.loss import record_lost_nodes
+from deployments.networks.client_services import disconnect_stale_clients
+from deployments.notices.events import list_events_to_notify, notify_of_timeline_event
+from deployments.notices.health import notify_of_unhealthy_services
+from deployments.notices.limits import notify_of_quota_use, notify_of_runtime_limits
+from deployments.notices.offline import notify_of_offline_machines
 from deployments.remote.selectors import list_sites_with_lost_parts
-from deployments.storage.results.capacity import notify_of_full_store
+from deployments.results.capacity import notify_of_full_store
 from node.actors.nonces import purge_expired_nonces
-from node.alarm import services as alarms
-from node.machine.rules.hardware import GpuUse
-from node.machine.services import hardware, ledger
+from node.machines.rules.hardware import GpuUse
+from node.machines.services import hardware, ledger
+from node.notices import alarms
 from node.selectors import local_node
 from node.site.selectors import get_site_address
 from node.statements.settings import GrantExpiring

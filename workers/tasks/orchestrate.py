@@ -6,36 +6,36 @@ from celery import shared_task
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
+from deployments.arrays.feeder import advance_array
+from deployments.arrays.task_deployments import FEED_TASK
+from deployments.chains.release import advance_waiting_work
+from deployments.chains.selectors import list_due_waiters
 from deployments.engine.freed_resources import handle_freed_remote_capacity, handle_freed_resources
-from deployments.lifecycle.chain.selectors import list_due_waiters
+from deployments.hooks.calls import APPLY_TASK
+from deployments.hooks.redeploy import list_due_hooks, process_hook_calls
 from deployments.models import Array, Deployment, Hook
-from deployments.operations.array.feeder import advance_array
-from deployments.operations.chain_release import advance_waiting_work
-from deployments.operations.hook.calls import APPLY_TASK
-from deployments.operations.hook.redeploy import list_due_hooks, process_hook_calls
-from deployments.operations.scaling.services import autoscale_deployment
-from deployments.operations.schedule.clock import advance_schedule, wake_due_schedules
-from deployments.operations.shell.closing import (
+from deployments.rules.states import ArrayState, Desired
+from deployments.scaling.services import autoscale_deployment
+from deployments.schedules.clock import advance_schedule, wake_due_schedules
+from deployments.selectors import build_launched_filter
+from deployments.shells.closing import (
     close_shell_for_start,
     close_shell_if_unused,
     list_unsettled_shells,
 )
-from deployments.operations.sleep.selectors import load_instance_activities
-from deployments.operations.sleep.services import refresh_and_list_idle, sleep_if_due
-from deployments.rules.states import ArrayState, Desired
-from deployments.selectors import build_launched_filter
-from deployments.services.series import FEED_TASK
-from deployments.services.shells import CLOSE_SHELL
+from deployments.shells.job_start import CLOSE_SHELL
+from deployments.sleep.selectors import load_instance_activities
+from deployments.sleep.services import refresh_and_list_idle, sleep_if_due
 from node.models import Node
 from node.selectors import host_node
 from node.wake import NETWORK_QUEUE
-from workers.remote.results import has_pending_output
+from workers.results.chained import bundle_results
+from workers.results.remote import has_pending_output
+from workers.results.updated_upload import apply_results_to_upload
 from workers.runner.reconciliation import log_and_suppress
 from workers.runner.sync import get_local_runner
 from workers.runtime.pool import PEER_REQUESTS, STEPS, Lane, build_holder_lookup, send_once
 from workers.runtime.task_locks import run_exclusively
-from workers.storage.results.chained import bundle_results
-from workers.storage.results.updated_upload import apply_results_to_upload
 
 FOLLOW = "workers.tasks.orchestrate.follow"
 CHAINS = Lane("chains", NUMBERS.transfers_at_once)

@@ -5,21 +5,20 @@ from django.conf import settings
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from deployments.lifecycle.allocation.services.checkpoints import KEEP_RESULTS
+from deployments.formats.bundle import FILES_VOLUME
 from deployments.models import ResultsVersion
-from deployments.operations.cleanup.removal import purge_deleted_deployments
-from deployments.spec.formats.bundle import FILES_VOLUME
-from deployments.storage.results.release import FREE_RESULTS_TASK
-from deployments.storage.volume.removal import CLEAR_UPLOADS_TASK
+from deployments.removal.services import purge_deleted_deployments
+from deployments.results.checkpoints import KEEP_RESULTS
+from deployments.results.release import FREE_RESULTS_TASK
+from deployments.volumes.removal import CLEAR_UPLOADS_TASK
 from node.selectors import local_node
 from node.wake import NETWORK_QUEUE, enqueue_on_commit, format_node_queue
 from node.workers.rules import is_on_worker_node
-from workers.remote.results_release import list_overdue_instances
-from workers.runtime.pool import send_once
-from workers.runtime.task_locks import remove_stale_task_locks, run_exclusively
-from workers.storage.files.guest_outputs import forget_removed_guest_outputs, measure_all_guest_outputs
-from workers.storage.results.conversion import convert_deployment_archives, list_unconverted_deployments
-from workers.storage.results.retention import (
+from workers.lending import forget_removed_guest_outputs, measure_all_guest_outputs
+from workers.logs.retention import enforce_log_retention, remove_deployment_folder
+from workers.results.conversion import convert_deployment_archives, list_unconverted_deployments
+from workers.results.release import list_overdue_instances
+from workers.results.retention import (
     DISCARD_RESULTS_TASK,
     discard_bundles,
     expire_fetched_versions,
@@ -27,9 +26,10 @@ from workers.storage.results.retention import (
     free_handed_over_versions,
     group_bundles,
 )
-from workers.storage.results.store import ResultsStore
-from workers.storage.volume.folders import get_volume_folder
-from workers.streams.log.retention import enforce_log_retention, remove_deployment_folder
+from workers.results.store import ResultsStore
+from workers.runtime.pool import send_once
+from workers.runtime.task_locks import remove_stale_task_locks, run_exclusively
+from workers.volumes.folders import get_volume_folder
 
 
 @shared_task

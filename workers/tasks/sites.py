@@ -8,14 +8,14 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules.did import decode_did_key
 from capabilities.rules.refusal import Refusal
+from deployments.bids.services import rounds
 from deployments.engine import sweeps, unattended
 from deployments.engine.advance import deployment_advance
 from deployments.models import BidRequest, Deployment, Part
 from deployments.monitoring.tracing import trace_deployment_task
-from deployments.operations.move import offline_jobs
-from deployments.placement.bids.services import rounds
-from deployments.placement.queue.services import queue
-from deployments.placement.services.edges import measure_round_edges
+from deployments.moves import offline_jobs
+from deployments.placement.edges import measure_round_edges
+from deployments.queue.services import queue
 from deployments.remote.messages import BidsMessage
 from deployments.remote.services import jobs, part_requests, part_responses, parts, received_requests
 from deployments.remote.services.grants import grant_ensemble_access
@@ -30,10 +30,10 @@ from node.wake import NETWORK_QUEUE
 from node.workers.stopping import Interrupted
 from workers.remote.bids import collect_remote_bids
 from workers.remote.reports import send_job_report
-from workers.remote.volumes import delete_remote_volume, list_remote_volumes_to_delete
 from workers.runner.reconciliation import log_and_suppress
 from workers.runtime.pool import PEER_REQUESTS, Lane, build_holder_lookup, send_once
 from workers.runtime.task_locks import run_exclusively
+from workers.volumes.remote import delete_remote_volume, list_remote_volumes_to_delete
 
 logger = logging.getLogger(__name__)
 BID = "/dms/deployment/bid"

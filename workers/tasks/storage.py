@@ -3,10 +3,10 @@
 from celery import shared_task
 
 from node.storage.services import TEND
+from workers.results.conversion import CONVERT_ARCHIVES, convert_deployment_archives
 from workers.runtime.pool import Lane
 from workers.runtime.task_locks import run_exclusively
-from workers.storage.results.conversion import CONVERT_ARCHIVES, convert_deployment_archives
-from workers.storage.site import maintenance
+from workers.storage import maintenance
 
 MOVING = Lane("the site's storage", 1)
 CONVERTING = Lane("results of earlier releases", 2)

@@ -8,40 +8,40 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.allocations.selectors import load_supply_holder
+from deployments.arrays.task_deployments import wake_array
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.allocation.selectors import load_supply_holder
-from deployments.lifecycle.allocation.services.checkpoints import (
+from deployments.models import Allocation
+from deployments.remote.services.received_reports import KEEP_LOG_TASK
+from deployments.results.checkpoints import (
     KEEP_RESULTS,
     list_due_checkpoints,
     store_checkpoint,
     store_checkpoint_problem,
 )
-from deployments.models import Allocation
-from deployments.remote.services.received_reports import KEEP_LOG_TASK
 from deployments.rules.failures import WRITTEN_OFF, Cause
-from deployments.services.series import wake_array
 from node.storage.selectors import find_current_storage, is_storage_in_use
 from node.storage.services import TEND
 from node.wake import NETWORK_QUEUE
-from workers.remote import logs as remote_logs
-from workers.remote import results as remote_results
-from workers.remote.results_copies import (
+from workers.exec.ssh_logins import end_revoked_ssh_logins
+from workers.exec.terminals import AllocationTerminals
+from workers.logs import remote as remote_logs
+from workers.remote.samples import RemoteSampler
+from workers.results import remote as remote_results
+from workers.results.checkpoints import choose_checkpoint
+from workers.results.finding import has_pending_results
+from workers.results.release import release_collected_results
+from workers.results.remote_copies import (
     COPY_RESULTS,
     copy_results_if_due,
     delete_superseded_copies,
     list_due_copies,
 )
-from workers.remote.results_release import release_collected_results
-from workers.remote.samples import RemoteSampler
+from workers.results.snapshots import TAKE_SNAPSHOT, take_requested_snapshot
 from workers.runtime.pool import Lane, send_once
 from workers.runtime.task_locks import run_exclusively
-from workers.storage.results.checkpoints import choose_checkpoint
-from workers.storage.results.finding import has_pending_results
-from workers.storage.results.snapshots import TAKE_SNAPSHOT, take_requested_snapshot
-from workers.storage.site import ended_attempts
-from workers.storage.site.access import StorageUnavailableError
-from workers.streams.ssh_logins import end_revoked_ssh_logins
-from workers.streams.terminals import AllocationTerminals
+from workers.storage import ended_attempts
+from workers.storage.access import StorageUnavailableError
 
 KEEPING = Lane("logs from elsewhere", NUMBERS.remote_logs_at_once)
 COPYING = Lane("results from elsewhere", NUMBERS.remote_logs_at_once)

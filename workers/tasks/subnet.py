@@ -7,7 +7,7 @@ from node.logger.rules.context import with_log_id
 from node.selectors import get_local_node_ids
 from node.wake import format_node_queue
 from node.workers.stopping import sleep_unless_stopping
-from workers.network import membership_sync
+from workers.networks import membership_sync
 from workers.runtime.pool import Lane, send_once
 from workers.runtime.task_locks import run_exclusively
 

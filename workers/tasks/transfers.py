@@ -4,21 +4,21 @@ from celery import shared_task
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
+from deployments.backups.recovery import discard_orphaned_recoveries
+from deployments.backups.services import SAVE
+from deployments.datasets.services import TEND
 from deployments.models import Transfer, VolumeBackup
 from deployments.rules.states import TransferState
-from deployments.storage.backup.services import SAVE
-from deployments.storage.dataset.services import TEND
-from deployments.storage.recovery.services import discard_orphaned_recoveries
-from deployments.storage.transfer.progress import collect_due_transfers
-from deployments.storage.transfer.services import COPY, FINISH
+from deployments.transfers.progress import collect_due_transfers
+from deployments.transfers.services import COPY, FINISH
 from node.wake import NETWORK_QUEUE
+from workers.backups.mirror import trim_mirrors
+from workers.backups.restore import delete_fetched_snapshots
+from workers.backups.snapshots import run_requested_backups
+from workers.datasets.originals import list_owners_with_dataset_work, process_owner_datasets
 from workers.runtime.pool import Lane, build_holder_lookup, send_once
 from workers.runtime.task_locks import run_exclusively
-from workers.storage.backup.volumes.mirror import trim_mirrors
-from workers.storage.backup.volumes.restore import delete_fetched_snapshots
-from workers.storage.backup.volumes.snapshots import run_requested_backups
-from workers.storage.dataset.originals import list_owners_with_dataset_work, process_owner_datasets
-from workers.storage.transfer.services import delete_ended_transfer_caches, drive_transfer
+from workers.transfers.services import delete_ended_transfer_caches, drive_transfer
 
 COPIES = Lane("copies", NUMBERS.transfers_at_once)
 LAST_PASSES = Lane("last passes", NUMBERS.transfers_at_once)

@@ -7,20 +7,20 @@ from django.db.models import Q, QuerySet
 
 from capabilities.rules.refusal import Refusal
 from deployments.models import Part
-from deployments.storage.volume.remote.messages import LIST
+from deployments.volumes.site_messages import LIST
 from node.models import Node, Peer, Volume
 from node.peers.selectors.agreements import has_portable_delegation, list_sites_allowing
-from node.volume.person_keys import COMPARE
+from node.volumes.person_keys import COMPARE
 from node.wake import NETWORK_QUEUE
-from workers.remote.volumes import (
+from workers.runtime.pool import PEER_REQUESTS, Lane, build_holder_lookup, send_once
+from workers.runtime.task_locks import run_exclusively
+from workers.tasks.peers import try_with_peer
+from workers.volumes.remote import (
     delete_remote_volume,
     list_remote_volumes_to_delete,
     sync_remote_volume_list,
 )
-from workers.runtime.pool import PEER_REQUESTS, Lane, build_holder_lookup, send_once
-from workers.runtime.task_locks import run_exclusively
-from workers.storage.volume.services import MEASURE, REMOVE, VOLUME_METER, purge_deleted_volume
-from workers.tasks.peers import try_with_peer
+from workers.volumes.services import MEASURE, REMOVE, VOLUME_METER, purge_deleted_volume
 
 WALKS = Lane("volumes", 2)
 

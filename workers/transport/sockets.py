@@ -18,7 +18,7 @@ from websockets.typing import Origin
 from capabilities.rules.certificate_pins import PIN_MARK
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.threaded_websockets import ThreadSafeConnection
-from deployments.access.worker_interfaces import OpenFailedError
+from deployments.worker_interfaces import OpenFailedError
 from node.peers.rules.addresses import validate_site_url
 from node.peers.rules.delivery import build_no_stream_refusal
 from node.peers.rules.multiaddr import get_transport_name

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from datetime import datetime
 
 from capabilities.rules.statements import Statement
+from deployments.backups.rules import is_node_lease_expired
 from deployments.engine.facts import DeploymentFacts
 from deployments.engine.plan import Action, MarkLost, WriteOff
 from deployments.engine.rules.batches import group_instances
@@ -18,7 +19,6 @@ from deployments.remote.rules.leases import compute_lost_timeout
 from deployments.rules.failures import Cause
 from deployments.rules.states import PartState
 from deployments.statements.absences import OwnMachineLost, SiteAgreementEnded, SiteLeaseOver, SiteSilent
-from deployments.storage.recovery.rules import is_node_lease_expired
 
 
 def mark_silent_sites_lost(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:

@@ -11,6 +11,7 @@ from deployments.engine.rules import replica_groups, wording
 from deployments.engine.rules.parts import is_part_end_awaited
 from deployments.engine.rules.phases import Phase
 from deployments.engine.subjects import MachineFacts
+from deployments.queue.statements import build_queue_reason
 from deployments.rules.reasons import ReasonLine
 from deployments.rules.states import Desired, Status
 from deployments.statements.pauses import PausedUntilBid
@@ -22,7 +23,6 @@ from deployments.statements.placement import (
     WaitingForBids,
     build_failed_check,
 )
-from deployments.statements.queue import build_queue_reason
 from deployments.statements.steps import NeedsMachine, RoundUndecided
 
 

@@ -14,9 +14,9 @@ from deployments.engine.plan import Abandon, Action, CopyVolumes, FinishVolumeCo
 from deployments.engine.rules import wording
 from deployments.engine.rules.retirement import can_relocate
 from deployments.engine.subjects import Instance
+from deployments.ensemble.model import AllocationType
 from deployments.rules.failures import Cause
 from deployments.rules.states import Interruption, TransferState
-from deployments.spec.ensemble.model import AllocationType
 from deployments.statements.absences import MayRunTwice
 from deployments.statements.steps import ReadyToCopyVolumes, VolumesUnused
 

@@ -3,13 +3,13 @@
 from collections.abc import Iterator, Mapping
 from datetime import datetime
 
+from deployments.allocations.rules.recovery import can_group_restart, is_group_backing_off
 from deployments.engine.facts import DeploymentFacts
 from deployments.engine.plan import Action, Retire, Stop
 from deployments.engine.rules import wording
 from deployments.engine.rules.phases import Phase
 from deployments.engine.rules.retirement import can_relocate
 from deployments.engine.subjects import Instance
-from deployments.lifecycle.allocation.rules.recovery import can_group_restart, is_group_backing_off
 from deployments.rules.failures import MACHINE_CAUSES, Cause
 from deployments.rules.states import AllocationStatus, Interruption
 from deployments.statements.replacement import ReplicaFailed, ReplicasRestartAfterFailure, ReplicasRestartWith

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from datetime import datetime
 
 from capabilities.rules.statements import PlainText
+from deployments.backups.rules import RecoveryStage, RecoveryTarget
 from deployments.engine.facts import DeploymentFacts
 from deployments.engine.plan import AbandonRestores, Action, AdoptVolumes, RestoreVolumes
 from deployments.engine.rules.batches import retire_or_discard
@@ -11,7 +12,6 @@ from deployments.engine.rules.phases import WAITING
 from deployments.engine.subjects import Instance
 from deployments.rules.states import Desired
 from deployments.statements.steps import RestoresComplete, RestoresUnneeded, RestoringVolumes
-from deployments.storage.recovery.rules import RecoveryStage, RecoveryTarget
 
 
 def map_restore_targets(facts: DeploymentFacts) -> dict[str, RecoveryTarget]:

@@ -4,16 +4,17 @@ from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime
 
 from capabilities.rules.statements import PlainText, Statement
+from deployments.backups.rules import is_node_lease_expired
 from deployments.engine.facts import DeploymentFacts, RoundFailed
 from deployments.engine.plan import Action, AllowQueueing, Drop, Explain, Retire
 from deployments.engine.rules import rollout, wording
 from deployments.engine.rules.batches import group_by_reason, group_instances, retire_or_discard
 from deployments.engine.rules.phases import BESIDE, NEW, Phase
 from deployments.engine.subjects import Instance
+from deployments.ensemble.model import AllocationType
 from deployments.rules.events import News
 from deployments.rules.failures import WRITTEN_OFF, Cause
 from deployments.rules.states import AllocationStatus, Desired, Interruption
-from deployments.spec.ensemble.model import AllocationType
 from deployments.statements.absences import OwnMachineGivenUp, OwnMachineLost
 from deployments.statements.failures import ServiceFailed, build_end_cause
 from deployments.statements.launch import LostDuringLaunch
@@ -36,7 +37,6 @@ from deployments.statements.replacement import (
     UpdateHeldBack,
     VersionChanged,
 )
-from deployments.storage.recovery.rules import is_node_lease_expired
 
 
 def can_relocate(instance: Instance) -> bool:

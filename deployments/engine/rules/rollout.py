@@ -11,9 +11,9 @@ from capabilities.rules.statements import PlainText, Statement
 from deployments.engine.facts import DeploymentFacts
 from deployments.engine.rules.phases import BESIDE, NEW, WAITING, Phase
 from deployments.engine.subjects import Instance
+from deployments.ensemble.model import CONTINUE, AllocationSpec, AllocationType
 from deployments.rules.failures import CRASHES
 from deployments.rules.states import AllocationStatus, Desired, HealthState, TransferState
-from deployments.spec.ensemble.model import CONTINUE, AllocationSpec, AllocationType
 from deployments.statements.replacement import NoUpdateWatches, VolumesCopiedBetween
 
 

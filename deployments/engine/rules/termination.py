@@ -15,6 +15,7 @@ from deployments.engine.rules.parts import is_part_end_awaited
 from deployments.engine.rules.phases import Phase
 from deployments.engine.rules.retirement import can_relocate
 from deployments.engine.subjects import Instance, JobFacts
+from deployments.queue.statements import QueueTimedOut
 from deployments.remote.rules.leases import LOST_TIMEOUT_WHILE_STARTING
 from deployments.remote.rules.offline import find_pause_reason
 from deployments.rules.failures import ENDED_BY_PROVIDER, Cause
@@ -40,7 +41,6 @@ from deployments.statements.launch import (
 from deployments.statements.lists import combine_reasons
 from deployments.statements.pauses import ContractOver
 from deployments.statements.placement import FailedCheck, ReservationRefused, build_placement_failure
-from deployments.statements.queue import QueueTimedOut
 from deployments.statements.requests import DeploymentShutDown, DeploymentSleeps
 
 

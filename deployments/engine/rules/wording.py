@@ -13,6 +13,7 @@ from deployments.engine.plan import (
     list_service_names,
 )
 from deployments.engine.subjects import Instance, MachineFacts, UpdateFacts
+from deployments.moves.statements import Moving
 from deployments.rules.failures import (
     PLACE_LOST,
     Cause,
@@ -31,7 +32,6 @@ from deployments.rules.states import (
 )
 from deployments.statements.failures import EndedWithAgreement, ServiceFailed, StoppedByLender
 from deployments.statements.launch import UnreadyService
-from deployments.statements.moves import Moving
 from deployments.statements.pauses import (
     Continuation,
     MachineBeingDrained,
@@ -44,7 +44,7 @@ from deployments.statements.replacement import ContainerFilesLost, ServicesRetir
 from deployments.statements.standbys import StandbyCount, StandbysMissing
 from deployments.statements.status import FailingHealthCheck
 from deployments.statements.updates import EndedOnTrial, GoingBack, SuccessorCompleted, UpdatePaused, Updating
-from node.machine.rules.instances import to_instance_id
+from node.machines.rules.instances import to_instance_id
 
 MORE_TIME_HINT = "give it more time (--deadline)"
 

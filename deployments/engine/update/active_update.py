@@ -11,25 +11,25 @@ from django.db.models import QuerySet
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.statements import Statement
 from deployments import models
-from deployments.access.open.publishing import sync_publications
+from deployments.addresses.publishing import sync_publications
+from deployments.bids.services.bidding import compute_demand
+from deployments.bids.services.rounds import mark_round_decided
 from deployments.engine import plan
 from deployments.engine.subjects import UpdateFacts
 from deployments.engine.update import moves
-from deployments.lifecycle.version.selectors import (
+from deployments.models import Deployment, Version
+from deployments.moves.statements import MoveStateChanged, MovingOnNotice
+from deployments.rules.events import EventKind, News
+from deployments.rules.states import ROLLBACK_STATES, UPDATE_ENDED, UpdateState
+from deployments.services.timeline import record_timeline_event
+from deployments.statements.placement import AskingOtherMachines
+from deployments.statements.updates import UpdateStateChanged
+from deployments.versions.selectors import (
     load_scaled_allocations,
     load_scaled_ensemble,
     load_version_ensemble,
 )
-from deployments.lifecycle.version.services import activate_version
-from deployments.models import Deployment, Version
-from deployments.placement.bids.services.bidding import compute_demand
-from deployments.placement.bids.services.rounds import mark_round_decided
-from deployments.rules.events import EventKind, News
-from deployments.rules.states import ROLLBACK_STATES, UPDATE_ENDED, UpdateState
-from deployments.services.timeline import record_timeline_event
-from deployments.statements.moves import MoveStateChanged, MovingOnNotice
-from deployments.statements.placement import AskingOtherMachines
-from deployments.statements.updates import UpdateStateChanged
+from deployments.versions.services import activate_version
 from node.models import Node
 
 

@@ -11,30 +11,30 @@ from django.db.models import Q
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.access.open.publishing import sync_publications
+from deployments.addresses.publishing import sync_publications
 from deployments.engine.advance import advance_without_bids
 from deployments.engine.desired_state import require_orchestrator, start_ended_deployment
 from deployments.engine.plan import UpdateAction
 from deployments.engine.update import active_update
 from deployments.engine.update.moves import is_node_lost
-from deployments.lifecycle.allocation.services.checkpoints import discard_results_for_start
-from deployments.lifecycle.version.selectors import (
+from deployments.ensemble.model import Ensemble
+from deployments.models import PAUSED_INSTANCE, Allocation, Deployment, Update, Version
+from deployments.moves.statements import MoveRequested
+from deployments.results.checkpoints import discard_results_for_start
+from deployments.rules import states
+from deployments.rules.events import EventKind
+from deployments.rules.states import ROLLBACK_STATES, Desired, UpdateState
+from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
+from deployments.statements.requests import AskedForBy
+from deployments.statements.updates import Promoted, VersionApplied
+from deployments.submission.services import resolve_deadline_s
+from deployments.versions.selectors import (
     count_placed_replicas,
     has_ever_run,
     load_version_allocations,
     load_version_ensemble,
 )
-from deployments.models import PAUSED_INSTANCE, Allocation, Deployment, Update, Version
-from deployments.rules import states
-from deployments.rules.events import EventKind
-from deployments.rules.states import ROLLBACK_STATES, Desired, UpdateState
-from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
-from deployments.spec.ensemble.model import Ensemble
-from deployments.statements.moves import MoveRequested
-from deployments.statements.requests import AskedForBy
-from deployments.statements.updates import Promoted, VersionApplied
-from deployments.storage.volume.homes import format_volume_label, locate_volume_homes
-from deployments.submission.services import resolve_deadline_s
+from deployments.volumes.homes import format_volume_label, locate_volume_homes
 from node.models import Node
 from node.pages.rules.states import get_state_label
 from node.peers.selectors.machines import is_node_at_site

@@ -13,28 +13,28 @@ from uuid import UUID
 from capabilities.rules.refusal import Refusal
 from deployments import models
 from deployments.engine.subjects import MachineFacts, MoveFacts
+from deployments.ensemble.model import Ensemble
 from deployments.models import Deployment, Transfer
-from deployments.rules.events import EventKind
-from deployments.rules.states import ALLOCATION_TERMINAL, ROLLBACK_STATES, Desired, TransferState, UpdateState
-from deployments.services.timeline import record_timeline_event
-from deployments.spec.ensemble.model import Ensemble
-from deployments.statements.moves import (
+from deployments.moves.statements import (
     CopyingVolume,
     OlderVolumeCopyStays,
     VolumeCopyKept,
     VolumeCopyNotDeleted,
     VolumeMoved,
 )
-from deployments.storage.transfer.moves import list_volumes_to_move, require_movable_volumes
-from deployments.storage.transfer.services import (
+from deployments.rules.events import EventKind
+from deployments.rules.states import ALLOCATION_TERMINAL, ROLLBACK_STATES, Desired, TransferState, UpdateState
+from deployments.services.timeline import record_timeline_event
+from deployments.transfers.moves import list_volumes_to_move, require_movable_volumes
+from deployments.transfers.services import (
     cancel_transfer,
     delete_transfer_source,
     reassign_backups,
     start_final_transfer_pass,
     start_transfer,
 )
-from deployments.storage.volume.homes import format_volume_label
-from deployments.storage.volume.removal import delete_volume
+from deployments.volumes.homes import format_volume_label
+from deployments.volumes.removal import delete_volume
 from node.models import Node, Volume
 
 # The combined state of several transfers is the earliest of their states in this list.

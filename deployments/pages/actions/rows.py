@@ -8,10 +8,10 @@ from django.db.models.fields.json import KT
 from django.urls import reverse
 
 from capabilities.models import Identity
-from deployments.access.open.probes import PROBES
+from deployments.addresses.probes import PROBES
+from deployments.arrays.pages.lines import ArrayLine
 from deployments.models import Allocation, Deployment
 from deployments.pages.actions.selection import DELETE, STOP
-from deployments.pages.arrays.lines import ArrayLine
 from deployments.pages.listing import DeploymentRow
 from deployments.selectors import describe_access_denial
 from node.actors.invocation import can_invoke

@@ -5,14 +5,14 @@ from dataclasses import dataclass
 from typing import Final
 
 from capabilities.models import Identity
-from deployments.lifecycle.array_selectors import arrays_visible_to, describe_array_access_denial
+from deployments.arrays.pages.lines import list_array_lines
+from deployments.arrays.selectors import arrays_visible_to, describe_array_access_denial
 from deployments.models import Array, Deployment
 from deployments.needs.selection_warnings import preview_deletion, preview_stop
-from deployments.pages.arrays.lines import list_array_lines
 from deployments.pages.listing import select_list_columns
+from deployments.results.retention import build_only_copy_filter, describe_unfetched_results
 from deployments.rules import states
 from deployments.selectors import describe_access_denial, list_deployments
-from deployments.storage.results.retention import build_only_copy_filter, describe_unfetched_results
 from node.actors.invocation import can_invoke
 from node.models import KeptContainer
 

@@ -6,9 +6,9 @@ from functools import cached_property
 from typing import Final, Self
 
 from capabilities.rules.refusal import Refusal
-from deployments.operations.array.messages import RETRIES_MAX
-from deployments.operations.array.rules.tasks import ArrayTaskSet, require_only_tasks
-from deployments.spec.ensemble.model import Ensemble
+from deployments.arrays.messages import RETRIES_MAX
+from deployments.arrays.rules.tasks import ArrayTaskSet, require_only_tasks
+from deployments.ensemble.model import Ensemble
 from node.pages.rules.formats import format_count
 
 ARRAY_NEW: Final = "/dms/node/deployment/array/new"

@@ -7,6 +7,17 @@ from pydantic import Field
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
+from deployments.app_templates.catalogue import TemplateCard
+from deployments.app_templates.folder import fetch_template_folder
+from deployments.app_templates.library import (
+    add_verdicts,
+    complete_templates,
+    list_template_cards,
+    search_template_cards,
+)
+from deployments.app_templates.rules import FOLDER, Kind, Template, summarize_template_names
+from deployments.app_templates.unasked_changes import list_unasked_changes
+from deployments.formats.entries import is_digest
 from deployments.messages import ON_HELP
 from deployments.pages.form.draft import (
     DeploymentDraft,
@@ -16,17 +27,6 @@ from deployments.pages.form.draft import (
 )
 from deployments.pages.form.rules import get_first_field_name
 from deployments.selectors import visible_to
-from deployments.spec.formats.entries import is_digest
-from deployments.spec.template.catalogue import TemplateCard
-from deployments.spec.template.folder import fetch_template_folder
-from deployments.spec.template.library import (
-    add_verdicts,
-    complete_templates,
-    list_template_cards,
-    search_template_cards,
-)
-from deployments.spec.template.rules import FOLDER, Kind, Template, summarize_template_names
-from deployments.spec.template.unasked_changes import list_unasked_changes
 from deployments.submission.submitted_file import parse_submitted_file
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message

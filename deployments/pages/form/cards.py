@@ -5,12 +5,12 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from capabilities.rules.units import GIB
+from deployments.bids.rules.signed import GpuKind
 from deployments.pages.form import rules
 from deployments.pages.form.draft import DeploymentDraft
-from deployments.placement.bids.rules.signed import GpuKind
-from deployments.placement.services.choice import PricedBid
-from node.capability.rules.money import InvalidSettingError, Rates
-from node.machine.rules.resources import Gpu, Resources
+from deployments.placement.choice import PricedBid
+from node.machines.rules.resources import Gpu, Resources
+from node.profile.rules.money import InvalidSettingError, Rates
 
 
 @dataclass(frozen=True, slots=True)

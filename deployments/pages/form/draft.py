@@ -13,28 +13,21 @@ from django.http import QueryDict
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from deployments.access.open.claims import (
+from deployments.addresses.claims import (
     build_web_host_patterns,
     build_web_origin_pattern,
     predict_web_addresses,
 )
-from deployments.pages.editor import convert_to_ensemble_text
-from deployments.pages.form import rules
-from deployments.pages.form.job_folder import extract_job_values, render_job
-from deployments.pages.form.mounts import DATA_PATH, read_mounts_field
-from deployments.spec.ensemble.model import SLEEP_AFTER
-from deployments.spec.ensemble.parse import parse_ensemble
-from deployments.spec.ensemble.text.editing import parse_literal_yaml, set_yaml_values, unwrap_ensemble_data
-from deployments.spec.template.compose.renderer import (
+from deployments.app_templates.compose.renderer import (
     RenderedTemplate,
     TemplateAssessment,
     assess_template,
     render_compose_template,
 )
-from deployments.spec.template.folder import fetch_template_folder
-from deployments.spec.template.library import FIRST, JOB, find_template, load_templates
-from deployments.spec.template.origin import find_template_origin, format_origin_line
-from deployments.spec.template.rules import (
+from deployments.app_templates.folder import fetch_template_folder
+from deployments.app_templates.library import FIRST, JOB, find_template, load_templates
+from deployments.app_templates.origin import find_template_origin, format_origin_line
+from deployments.app_templates.rules import (
     DATASETS,
     FOLDER,
     IMAGE,
@@ -43,7 +36,14 @@ from deployments.spec.template.rules import (
     extract_template_values,
     render_template,
 )
-from deployments.spec.translate.compose import find_compose_service_names
+from deployments.compose.translation import find_compose_service_names
+from deployments.ensemble.model import SLEEP_AFTER
+from deployments.ensemble.parse import parse_ensemble
+from deployments.ensemble.text.editing import parse_literal_yaml, set_yaml_values, unwrap_ensemble_data
+from deployments.pages.editor import convert_to_ensemble_text
+from deployments.pages.form import rules
+from deployments.pages.form.job_folder import extract_job_values, render_job
+from deployments.pages.form.mounts import DATA_PATH, read_mounts_field
 from deployments.submission.compose_file import build_site_numbers
 
 PREFIX = "field-"

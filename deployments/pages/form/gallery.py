@@ -9,16 +9,16 @@ from django.http import Http404, HttpRequest, HttpResponse
 from django.shortcuts import render
 from django.views.decorators.http import require_safe
 
-from deployments.access.browse.responses import SANDBOX_CSP
-from deployments.pages.form.page import ICONS
-from deployments.spec.template.catalogue import LOGO_TYPES
-from deployments.spec.template.folder import fetch_template_folder
-from deployments.spec.template.library import (
+from deployments.app_templates.catalogue import LOGO_TYPES
+from deployments.app_templates.folder import fetch_template_folder
+from deployments.app_templates.library import (
     add_verdicts,
     find_logo_file,
     list_template_cards,
     search_template_cards,
 )
+from deployments.browse.responses import SANDBOX_CSP
+from deployments.pages.form.page import ICONS
 
 CARDS_A_PAGE: Final = 48
 

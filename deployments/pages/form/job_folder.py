@@ -8,10 +8,7 @@ from typing import Final
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from deployments.spec.ensemble.text.editing import dump_yaml_safe_json
-from deployments.spec.ensemble.text.placeholders import escape_placeholders
-from deployments.spec.python.chosen_folder import TOP, require_paths_in_job
-from deployments.spec.template.rules import (
+from deployments.app_templates.rules import (
     DATASETS,
     FOLDER,
     IMAGE,
@@ -19,6 +16,9 @@ from deployments.spec.template.rules import (
     extract_template_values,
     render_template,
 )
+from deployments.ensemble.text.editing import dump_yaml_safe_json
+from deployments.ensemble.text.placeholders import escape_placeholders
+from deployments.scripts.chosen_folder import TOP, require_paths_in_job
 from deployments.submission.uploaded_project import find_project_execution
 
 COMMAND: Final = "command"

@@ -3,19 +3,19 @@
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 
+from deployments.bids.rules.request import RequestedEnsemble
+from deployments.bids.services.rounds import list_local_nodes, select_sites_for_bids
 from deployments.pages.form.rules import Fit, SizePreset
-from deployments.placement.bids.rules.request import RequestedEnsemble
-from deployments.placement.bids.services.rounds import list_local_nodes, select_sites_for_bids
-from deployments.placement.plan.services import PlacementPlan
-from deployments.placement.services.choice import PricedBid, parse_bid_price
+from deployments.placement.choice import PricedBid, parse_bid_price
+from deployments.placement.plan import PlacementPlan
 from deployments.rules.reasons import TRANSIENT, ReasonLine, describe_reason
-from node.capability.rules.money import HourlyTotal, Money
-from node.machine.services.ledger import ledger
+from node.machines.services.ledger import ledger
 from node.models import Node, Peer
 from node.pages.rules.formats import format_core_number, format_count, format_gib
 from node.peers.selectors.machines import map_peer_signing_keys
 from node.peers.selectors.names import SiteNames
 from node.peers.services.remote_nodes import choose_remote_node_name
+from node.profile.rules.money import HourlyTotal, Money
 
 
 @dataclass(frozen=True, slots=True)

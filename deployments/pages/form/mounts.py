@@ -13,12 +13,12 @@ from django.http import QueryDict
 
 from capabilities.models import Identity
 from capabilities.people.naming import format_name_for_viewer
+from deployments.app_templates.rules import READ_ONLY_SUFFIX
+from deployments.datasets.selectors import list_mountable_datasets
+from deployments.ensemble.limits import split_shell_command
 from deployments.models import DatasetVersion
-from deployments.spec.ensemble.limits import split_shell_command
-from deployments.spec.template.rules import READ_ONLY_SUFFIX
-from deployments.storage.dataset.selectors import list_mountable_datasets
-from deployments.storage.volume.selectors import list_mountable_volumes
-from node.machine.rules.quantities import format_byte_size
+from deployments.volumes.selectors import list_mountable_volumes
+from node.machines.rules.quantities import format_byte_size
 
 DATA_PATH: Final = "/data"
 

@@ -11,8 +11,14 @@ from django.utils import timezone
 
 from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
-from deployments.access.sharing.teams import list_permitted_teams
-from deployments.operations.schedule.rules import CHOICES, format_times_in_zone, parse_valid_recurrence
+from deployments.app_templates.folder import fetch_template_folder
+from deployments.app_templates.library import FIRST, JOB, list_catalogue_cards
+from deployments.app_templates.rules import DATASETS, FOLDER, MORE, Kind, Template, TemplateField
+from deployments.compose.translation import find_compose_service_names
+from deployments.datasets.selectors import iter_dataset_mounts
+from deployments.ensemble.keywords import list_keyword_groups
+from deployments.ensemble.model import Timing
+from deployments.ensemble.parse import has_schedule, parse_ensemble
 from deployments.pages.editor import convert_to_ensemble_text
 from deployments.pages.examples import load_examples
 from deployments.pages.form import rules
@@ -24,16 +30,10 @@ from deployments.pages.form.predecessors import list_predecessor_options, previe
 from deployments.pages.form.recent_bids import RecentBids
 from deployments.pages.form.summary import DeployFormOptions, DraftPlanner
 from deployments.pages.rules.compose_help import COMPOSE_KEYWORDS
-from deployments.spec.ensemble.keywords import list_keyword_groups
-from deployments.spec.ensemble.model import Timing
-from deployments.spec.ensemble.parse import has_schedule, parse_ensemble
-from deployments.spec.template.folder import fetch_template_folder
-from deployments.spec.template.library import FIRST, JOB, list_catalogue_cards
-from deployments.spec.template.rules import DATASETS, FOLDER, MORE, Kind, Template, TemplateField
-from deployments.spec.translate.compose import find_compose_service_names
-from deployments.storage.dataset.selectors import iter_dataset_mounts
-from deployments.storage.secret.selectors import load_usable_secrets
-from deployments.storage.volume.selectors import list_mountable_volumes
+from deployments.schedules.rules import CHOICES, format_times_in_zone, parse_valid_recurrence
+from deployments.secrets.selectors import load_usable_secrets
+from deployments.sharing.teams import list_permitted_teams
+from deployments.volumes.selectors import list_mountable_volumes
 from node.actors.invocation import can_invoke
 from node.models import Peer
 from node.selectors import get_own_site_name

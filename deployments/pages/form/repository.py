@@ -9,12 +9,12 @@ from django.http import HttpRequest
 
 from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.compose_names import NAMES
-from deployments.spec.formats.entries import FOLDER
-from deployments.spec.formats.repository import Repository, is_repository_address
-from deployments.storage.files.project_folder import UploadedFolder
-from deployments.storage.files.services import get_upload_store
+from deployments.compose.file_names import NAMES
+from deployments.formats.entries import FOLDER
+from deployments.formats.repository import Repository, is_repository_address
 from deployments.submission.compose_file import translate_in_folder
+from deployments.uploads.project_folder import UploadedFolder
+from deployments.uploads.services import get_upload_store
 from node.pages.requests import invoke_as_user
 
 FETCH: Final = "/dms/node/deployment/files/git"

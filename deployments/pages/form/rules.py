@@ -8,10 +8,10 @@ from enum import Enum
 from typing import Final
 
 from capabilities.rules.product import DMS
-from deployments.spec.ensemble.job_defaults import add_job_variables, derive_job_name
-from deployments.spec.ensemble.model import FREE
-from deployments.spec.template.library import JOB
-from deployments.spec.template.rules import RESOURCES, Kind, Template, TemplateField
+from deployments.app_templates.library import JOB
+from deployments.app_templates.rules import RESOURCES, Kind, Template, TemplateField
+from deployments.ensemble.job_defaults import add_job_variables, derive_job_name
+from deployments.ensemble.model import FREE
 
 CUSTOM: Final = "own"
 NO_GPUS: Final = "0"

@@ -7,6 +7,13 @@ from dataclasses import dataclass, field, replace
 from capabilities.models import Identity, Team
 from capabilities.people.services import get_visible_team
 from capabilities.rules.refusal import Refusal
+from deployments.bids.services.bidding import compute_demand
+from deployments.consent.rules import Machines
+from deployments.consent.selectors import resolve_allowed_sites
+from deployments.costs.price_forms import format_shown_price
+from deployments.ensemble.parse import parse_ensemble
+from deployments.ensemble.problems import Problem
+from deployments.ensemble.secrets import list_ensemble_secrets
 from deployments.pages.form import rules
 from deployments.pages.form.array_fields import ArrayFields
 from deployments.pages.form.cards import CardTile, list_card_tiles
@@ -21,26 +28,19 @@ from deployments.pages.form.machine_choices import (
 )
 from deployments.pages.form.recent_bids import RecentBids
 from deployments.pages.form.rules import Fit
-from deployments.placement.bids.services.bidding import compute_demand
-from deployments.placement.consent.rules import Machines
-from deployments.placement.consent.selectors import resolve_allowed_sites
-from deployments.placement.plan.services import PlacementPlan, plan_placement
-from deployments.placement.price.forms import format_shown_price
-from deployments.placement.services.choice import parse_bid_price
+from deployments.placement.choice import parse_bid_price
+from deployments.placement.plan import PlacementPlan, plan_placement
 from deployments.rules.reasons import describe_reason
-from deployments.spec.ensemble.parse import parse_ensemble
-from deployments.spec.ensemble.problems import Problem
-from deployments.spec.ensemble.secrets import list_ensemble_secrets
-from deployments.storage.secret.rules.generated import is_generated_secret
-from deployments.storage.secret.selectors import load_usable_secrets
-from deployments.storage.volume.descriptions import VolumeDescription, describe_volumes
+from deployments.secrets.rules.generated import is_generated_secret
+from deployments.secrets.selectors import load_usable_secrets
 from deployments.submission.compose_file import translate_if_compose
 from deployments.submission.submitted_file import parse_submitted_file
-from node.capability.rules.money import HourlyTotal, parse_money_or_none
-from node.machine.rules.resources import sum_resource_amounts
-from node.machine.services.hardware import usage_of
+from deployments.volumes.descriptions import VolumeDescription, describe_volumes
+from node.machines.rules.resources import sum_resource_amounts
+from node.machines.services.hardware import usage_of
 from node.models import Peer
 from node.pages.rules.formats import format_core_number, format_count, format_gib
+from node.profile.rules.money import HourlyTotal, parse_money_or_none
 from node.selectors import get_own_site_name, host_node
 
 NOTES_MAX = 3

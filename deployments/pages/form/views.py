@@ -13,16 +13,25 @@ from django.views.decorators.http import require_POST
 
 from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
-from deployments.access.sharing.values import may_read_values
-from deployments.lifecycle.chain.rules import parse_after_options
-from deployments.lifecycle.chain.visibility import list_visible_waits
-from deployments.operations.schedule.rules import has_same_times
-from deployments.pages.allowances import (
+from deployments.allowances.views import (
     BUTTON,
     grant_posted_allowances,
     has_allowance_reason,
     list_grantable_from_source,
 )
+from deployments.app_templates.rules import FOLDER
+from deployments.chains.rules import parse_after_options
+from deployments.chains.visibility import list_visible_waits
+from deployments.compose.allowance_notes import merge_allowance_notes
+from deployments.compose.attached_file import attach_compose_file
+from deployments.consent.rules import CONSENT_NEEDED, Machines
+from deployments.consent.selectors import resolve_allowed_sites
+from deployments.consent.views import accept_posted_sites
+from deployments.costs.price_forms import ABOVE_SHOWN_PRICE, require_shown_price
+from deployments.costs.views.prices import invoke_with_answers
+from deployments.ensemble.parse import EnsembleParseResult, has_schedule, parse_ensemble
+from deployments.ensemble.problems import Problem
+from deployments.ensemble.secrets import list_ensemble_secrets
 from deployments.pages.editor import list_editor_problems
 from deployments.pages.examples import load_examples
 from deployments.pages.form.array_fields import ARRAY_NEW, ArrayFields
@@ -49,28 +58,19 @@ from deployments.pages.form.preselection import preselect_project, preselect_siz
 from deployments.pages.form.recent_bids import RecentBids
 from deployments.pages.form.repository import translate_repository
 from deployments.pages.form.summary import DeployFormOptions, DraftPlanner
-from deployments.placement.consent.rules import CONSENT_NEEDED, Machines
-from deployments.placement.consent.selectors import resolve_allowed_sites
-from deployments.placement.consent.views import accept_posted_sites
-from deployments.placement.price.forms import ABOVE_SHOWN_PRICE, require_shown_price
-from deployments.placement.price.views import invoke_with_answers
 from deployments.rules import states
 from deployments.rules.overrides import Setting
+from deployments.schedules.rules import has_same_times
+from deployments.secrets.selectors import load_usable_secrets
+from deployments.secrets.services import list_missing_secrets
 from deployments.selectors import visible_to
-from deployments.spec.ensemble.parse import EnsembleParseResult, has_schedule, parse_ensemble
-from deployments.spec.ensemble.problems import Problem
-from deployments.spec.ensemble.secrets import list_ensemble_secrets
-from deployments.spec.formats.attached_compose import attach_compose_file
-from deployments.spec.template.rules import FOLDER
-from deployments.spec.translate.allowance_notes import merge_allowance_notes
+from deployments.sharing.values import may_read_values
 from deployments.statements.groups import format_subject
-from deployments.storage.secret.selectors import load_usable_secrets
-from deployments.storage.secret.services import list_missing_secrets
 from deployments.submission.compose_file import translate_if_compose
 from node.actors.invocation import can_invoke
-from node.capability.rules.money import ABOVE_LIMIT
-from node.machine.rules.ledger import STORED
+from node.machines.rules.ledger import STORED
 from node.pages.requests import invoke_as_user
+from node.profile.rules.money import ABOVE_LIMIT
 
 PLAN_ORDER = ("needed", "free", "allocated", "committed", *STORED, "used_by_others", "onboarded")
 PLAN_LABELS = {

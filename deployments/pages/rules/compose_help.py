@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from deployments.spec.ensemble.keywords import KeywordGroup, KeywordHelp
+from deployments.ensemble.keywords import KeywordGroup, KeywordHelp
 
 _SERVICES: Final = 'services:\n  web:\n    image: nginx:1.27\n    ports: ["8080:80"]'
 FILE_KEYS: Final = (

@@ -7,22 +7,22 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
-from deployments.spec.ensemble.parse import parse_ensemble
-from deployments.spec.ensemble.replica_expansion import group_by_service
-from deployments.spec.ensemble.text.editing import (
+from deployments.ensemble.parse import parse_ensemble
+from deployments.ensemble.replica_expansion import group_by_service
+from deployments.ensemble.text.editing import (
     KeyPath,
     dump_yaml_safe_json,
     parse_literal_yaml,
     set_yaml_values,
     unwrap_ensemble_data,
 )
-from deployments.spec.ensemble.text.shorthand import (
+from deployments.ensemble.text.shorthand import (
     ShorthandError,
     parse_port_shorthand,
     parse_volume_shorthand,
 )
-from node.machine.rules.executors import get_abilities
-from node.machine.rules.quantities import format_byte_size
+from node.machines.rules.executors import get_abilities
+from node.machines.rules.quantities import format_byte_size
 
 SERVICES_MAX: Final = 50
 _SIZES: Final = {"cores": ("cpu", "cores"), "ram": ("ram", "size"), "disk": ("disk", "size")}

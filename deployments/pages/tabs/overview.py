@@ -9,20 +9,20 @@ from typing import Final
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from deployments.lifecycle.allocation.selectors import FRESH_SAMPLE_INTERVALS
-from deployments.lifecycle.version.selectors import find_readable_ensemble, load_scaled_ensemble
+from deployments.allocations.selectors import FRESH_SAMPLE_INTERVALS
+from deployments.costs.services.prices import load_hourly_prices
+from deployments.ensemble.model import AllocationSpec, AutoscaleSpec, ResourceSpec, VolumeSpec
+from deployments.ensemble.replica_expansion import group_by_service
+from deployments.ensemble.workload.model import Workload
 from deployments.models import Allocation, AllocationSample, DeploymentEvent
 from deployments.pages.detail import LAUNCH, DeploymentPage
 from deployments.pages.rules.load import WINDOW_S, ReplicaReading, ServiceLoad, compute_service_load
-from deployments.pages.rules.repetitions import list_stated_facts
-from deployments.placement.price.services import load_hourly_prices
 from deployments.rules import states
 from deployments.rules.events import EventKind
-from deployments.spec.ensemble.model import AllocationSpec, AutoscaleSpec, ResourceSpec, VolumeSpec
-from deployments.spec.ensemble.replica_expansion import group_by_service
-from deployments.spec.ensemble.workload.model import Workload
-from node.capability.rules.money import Money
-from node.machine.rules.resources import Resources
+from deployments.rules.repetitions import list_stated_facts
+from deployments.versions.selectors import find_readable_ensemble, load_scaled_ensemble
+from node.machines.rules.resources import Resources
+from node.profile.rules.money import Money
 
 MEASURED_MAX: Final = 50
 # Each followed log takes a thread of the site.

@@ -1,4 +1,4 @@
-"""The views of a deployment's tabs. Versions is in `deployments.pages.change`."""
+"""The views of a deployment's tabs. Versions is in `deployments.updates.pages`."""
 
 import re
 import secrets
@@ -16,26 +16,23 @@ from django.views.decorators.http import require_http_methods, require_safe
 
 from capabilities.caller import get_caller_address, get_caller_identity
 from capabilities.rules.refusal import Refusal
-from deployments.access.browse.views import render_files_page
-from deployments.access.exec.rules import SSH_SUFFIX
-from deployments.access.exec.services import EXEC
-from deployments.access.open.traffic import summarize_traffic
-from deployments.access.sharing.values import get_visible_source
-from deployments.lifecycle.allocation.requests import get_allocation_or_404
-from deployments.lifecycle.allocation.views import STATS, load_usage_rows
-from deployments.lifecycle.notice.last_seen import record_owner_view
-from deployments.lifecycle.version.selectors import find_readable_ensemble
+from deployments.addresses.traffic import summarize_traffic
+from deployments.allocations.requests import get_allocation_or_404
+from deployments.allocations.views import STATS, load_usage_rows
+from deployments.allowances.views import has_allowance_reason, list_grantable_allowances
+from deployments.browse.views import render_files_page
+from deployments.chains.views import load_pipeline
+from deployments.code.summary import JobCode
+from deployments.consent.views import build_consent_banner
+from deployments.exec.rules import SSH_SUFFIX
+from deployments.exec.services import EXEC
+from deployments.hooks.behaviors import build_hook_info
+from deployments.hooks.selectors import may_have_hook
+from deployments.jobs.progress_selectors import load_job_progress
+from deployments.jobs.rules.strips import build_strip_chart
+from deployments.jobs.use import load_job_use
 from deployments.models import Deployment
-from deployments.monitoring.code import JobCode
-from deployments.monitoring.periods.rules.strips import build_strip_chart
-from deployments.monitoring.progress.selectors import load_job_progress
-from deployments.monitoring.results.job_results import JobResults
-from deployments.monitoring.use.selectors import load_job_use
-from deployments.operations.hook.behaviors import build_hook_info
-from deployments.operations.hook.selectors import may_have_hook
-from deployments.operations.shell.opening import is_open_to_shell
-from deployments.pages.allowances import has_allowance_reason, list_grantable_allowances
-from deployments.pages.pipeline import load_pipeline
+from deployments.notices.last_seen import record_owner_view
 from deployments.pages.tabs.addresses import INFO
 from deployments.pages.tabs.header import PATHS, DeploymentHeader
 from deployments.pages.tabs.overview import (
@@ -44,15 +41,18 @@ from deployments.pages.tabs.overview import (
     list_machine_costs,
     list_recent_activity,
 )
-from deployments.placement.consent.views import build_consent_banner
+from deployments.results.job_results import JobResults
 from deployments.rules import states
 from deployments.rules.pins import load_pins
 from deployments.selectors import describe_access_denial, visible_to
 from deployments.services.succession import find_succession_status
+from deployments.sharing.values import get_visible_source
+from deployments.shells.opening import is_open_to_shell
+from deployments.versions.selectors import find_readable_ensemble
 from node.actors import invocation
-from node.capability.rules.money import HourlyTotal
-from node.machine.selectors import WINDOWS
+from node.machines.selectors import WINDOWS
 from node.pages.requests import require_page_capabilities
+from node.profile.rules.money import HourlyTotal
 from node.selectors import SEES_PEERS
 
 # The tabs whose pages fetch only their head again: each request of theirs would reach into a container or plan.
@@ -76,10 +76,12 @@ def load_deployment_header(
     return DeploymentHeader(request, deployment, tab, alone=alone)
 
 
-def show_tab(head: DeploymentHeader, template: str, *, folder: str = "tabs", **more: object) -> HttpResponse:
+def show_tab(
+    head: DeploymentHeader, template: str, *, folder: str = "deployments/tabs", **more: object
+) -> HttpResponse:
     """Render the template of a tab below its head."""
     context = {"head": head, "it": head.deployment, "page": head.page} | more
-    return render(head.request, f"deployments/{folder}/{template}.html", context)
+    return render(head.request, f"{folder}/{template}.html", context)
 
 
 @require_safe
@@ -103,7 +105,7 @@ def overview(request: HttpRequest, pk: str) -> HttpResponse:
     return show_tab(
         head,
         "overview",
-        folder="job" if head.is_job else "tabs",
+        folder="jobs" if head.is_job else "deployments/tabs",
         cards=cards,
         use=use,
         code=JobCode.find(

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from decimal import Decimal
 
 from capabilities.rules.refusal import Reason
-from node.capability.rules.comparator import (
+from node.profile.rules.comparator import (
     TERMS,
     WEIGHT_MAX,
     WEIGHTS,

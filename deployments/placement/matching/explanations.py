@@ -6,9 +6,9 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from capabilities.rules.refusal import Reason
+from deployments.ensemble.model import EdgeSpec
 from deployments.placement.matching.model import CostedOffer, Placement, PlacementProblem
 from deployments.placement.matching.search import NEVER, solve_placement
-from deployments.spec.ensemble.model import EdgeSpec
 from deployments.statements.groups import format_group_names
 from node.pages.rules.formats import format_core_number, format_count, format_gib
 

@@ -3,8 +3,8 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
+from deployments.ensemble.model import EdgeSpec
 from deployments.placement.matching.links import Links
-from deployments.spec.ensemble.model import EdgeSpec
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,14 +6,14 @@ from datetime import UTC, datetime
 from typing import Any, Final, TypedDict
 
 from capabilities.rules.statements import PlainText, Statement
-from deployments.monitoring.progress.rules import ProgressBar, dump_progress_bar, load_progress_bar
+from deployments.jobs.rules.progress import ProgressBar, dump_progress_bar, load_progress_bar
 from deployments.rules.events import TEXT_MAX
 from deployments.rules.node_notices import NoticeDocument, parse_notice_documents
 from deployments.rules.pins import PinsDocument, dump_pins, load_pins
 from deployments.rules.progress import ProgressKind
 from deployments.rules.received_statements import load_received_statement
 from deployments.rules.states import ALLOCATION_TERMINAL, AllocationStatus, Interruption
-from deployments.spec.python.pins import Pins
+from deployments.scripts.pins import Pins
 
 MAX_LENGTHS: Final = {
     "reason": 40,

@@ -14,7 +14,7 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.billing.cost.services.budgets import compute_budget_share_s
+from deployments.costs.services.budgets import compute_budget_share_s
 from deployments.models import Part
 from deployments.remote.messages import StateRequest
 from deployments.remote.services.leases import load_part_lease

@@ -6,20 +6,20 @@ from datetime import datetime
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Reason, Refusal
-from deployments.lifecycle.version.selectors import load_instance_ensembles
+from deployments.allowances.services import require_allowed_options
+from deployments.bids.rules.request import RequestedEnsemble
+from deployments.bids.services.bidding import offers
+from deployments.bids.services.locks import release_bid_reservations
+from deployments.bids.services.predecessors import build_deployment_claimant
+from deployments.ensemble.model import Ensemble
+from deployments.ensemble.parts import extract_ensemble_part
+from deployments.lending.pauses import find_refusal_reason, list_pauses_for_owner
 from deployments.models import Allocation, Bid, BidRequest, Deployment
-from deployments.placement.bids.rules.request import RequestedEnsemble
-from deployments.placement.bids.services.bidding import offers
-from deployments.placement.bids.services.locks import release_bid_reservations
-from deployments.placement.bids.services.predecessors import build_deployment_claimant
-from deployments.placement.queue.services.queue import compute_queue_ahead
-from deployments.remote.lending.pauses import find_refusal_reason, list_pauses_for_owner
+from deployments.queue.services.queue import compute_queue_ahead
 from deployments.remote.services.received_requests import RECEIVED_REQUESTS_GROUP
 from deployments.rules.demand import Demand
 from deployments.rules.reasons import describe_reason, sort_reasons
-from deployments.services.confinement import require_allowed_options
-from deployments.spec.ensemble.model import Ensemble
-from deployments.spec.ensemble.parts import extract_ensemble_part
+from deployments.versions.selectors import load_instance_ensembles
 from node.firewall.decline_reasons import list_firewall_decline_reasons
 from node.models import Node
 from node.pages.live import publish_live_update

@@ -5,12 +5,12 @@ import time
 from django.conf import settings
 
 from capabilities.config.numbers import NUMBERS
-from deployments.lifecycle.version.selectors import load_version_allocations
 from deployments.models import Part
 from deployments.remote.rules.leases import LeasedInstance, PartLease
 from deployments.remote.services.parts import list_part_instances
 from deployments.rules import states
 from deployments.rules.states import Desired
+from deployments.versions.selectors import load_version_allocations
 
 
 def load_part_lease(part: Part) -> PartLease:

@@ -4,11 +4,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
-from deployments.access.subnet.orchestrator import find_part_network_plan
-from deployments.billing.cost.services.budgets import compute_budget_share_s
-from deployments.lifecycle.version.selectors import load_scaled_ensemble
+from deployments.costs.services.budgets import compute_budget_share_s
+from deployments.ensemble.document import serialize_ensemble
+from deployments.ensemble.model import Ensemble
+from deployments.ensemble.parts import extract_ensemble_part
 from deployments.models import STOPPING, Allocation, Part
-from deployments.placement.services.commit import compute_start_deadline
+from deployments.networks.orchestrator import find_part_network_plan
+from deployments.placement.commit import compute_start_deadline
 from deployments.remote.messages import (
     PartHeader,
     PartRequest,
@@ -36,13 +38,11 @@ from deployments.rules.states import (
     PartState,
     Resume,
 )
-from deployments.spec.ensemble.document import serialize_ensemble
-from deployments.spec.ensemble.model import Ensemble
-from deployments.spec.ensemble.parts import extract_ensemble_part
-from deployments.storage.volume.remote.selectors import map_to_provider_volume_names
+from deployments.versions.selectors import load_scaled_ensemble
+from deployments.volumes.site_selectors import map_to_provider_volume_names
 from node.actors.rules.message import Message
 from node.models import Peer
-from node.volume.person_keys import derive_person_key
+from node.volumes.person_keys import derive_person_key
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,7 +14,7 @@ from django.db import transaction
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.backoff import compute_backoff_s
 from capabilities.rules.refusal import Refusal
-from deployments.lifecycle.allocation.services.lifecycle import write_off_allocations
+from deployments.allocations.services.lifecycle import write_off_allocations
 from deployments.models import Allocation, Deployment, Part
 from deployments.remote.messages import (
     JobState,
@@ -35,10 +35,10 @@ from deployments.rules.failures import Cause
 from deployments.rules.paths import PART
 from deployments.rules.states import Desired, PartState
 from deployments.services.unconfirmed_ends import confirm_instance_ends, finalize_outcome
-from deployments.storage.volume.remote.selectors import MISSING
+from deployments.volumes.site_selectors import MISSING
 from node.peers.exclusions import PEER_ENDED_CODE
 from node.peers.rules.releases import RELEASE_TOO_OLD
-from node.volume.person_keys import COMPARE
+from node.volumes.person_keys import COMPARE
 from node.wake import NETWORK_QUEUE, enqueue_on_commit
 from node.workers.claims import claim_row, free_abandoned_claims
 from node.workers.rules import is_on_worker_node

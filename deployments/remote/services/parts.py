@@ -10,11 +10,11 @@ from uuid import UUID
 from django.db.models import F, Q, QuerySet
 from django.utils import timezone
 
-from deployments.lifecycle.allocation.services.kept_containers import KEEPS_CONTAINER
-from deployments.lifecycle.version.selectors import load_version_allocations
+from deployments.allocations.services.kept_containers import KEEPS_CONTAINER
+from deployments.bids.rules.signed import BidTerms
+from deployments.bids.services.bid_terms import resolve_public_hosts
+from deployments.ensemble.parts import build_address_variables
 from deployments.models import PAUSED, Allocation, Bid, Deployment, Part
-from deployments.placement.bids.rules.signed import BidTerms
-from deployments.placement.bids.services.bid_terms import resolve_public_hosts
 from deployments.remote.rules.desired_state import choose_desired_to_send
 from deployments.remote.rules.leases import compute_lease_slack
 from deployments.remote.rules.offline import merge_offline_limits
@@ -22,7 +22,7 @@ from deployments.remote.rules.parts import derive_requested_part_state, starts_n
 from deployments.remote.services.routing import resolve_reported_host
 from deployments.rules.failures import Cause
 from deployments.rules.states import Desired, PartState, awaits_resume
-from deployments.spec.ensemble.parts import build_address_variables
+from deployments.versions.selectors import load_version_allocations
 from node.models import Node
 from node.wake import NETWORK_QUEUE, enqueue_on_commit
 from node.workers.claims import build_unclaimed_filter

@@ -6,9 +6,9 @@ from typing import Any
 
 from django.db import transaction
 
+from deployments.bids.services.rounds import record_site_bids
+from deployments.bids.services.sampling import explain_unsolicited_bid
 from deployments.models import BidRequest, Deployment, Part
-from deployments.placement.bids.services.rounds import record_site_bids
-from deployments.placement.bids.services.sampling import explain_unsolicited_bid
 from deployments.remote.messages import JobState
 from deployments.remote.services.grants import grant_ensemble_access
 from deployments.remote.services.parts import wake_part_sender

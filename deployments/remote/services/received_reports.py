@@ -13,20 +13,20 @@ from django.db.models import Exists, OuterRef, Q, QuerySet
 from django.utils import timezone
 
 from capabilities.rules.statements import PlainText, Statement
-from deployments.access.subnet.orchestrator import accept_site_subnet_reports
-from deployments.billing.cost.services.mirror import (
+from deployments.allocations.rules.recovery import may_run_again
+from deployments.allocations.services.lifecycle import write_off_allocations
+from deployments.allocations.services.recovery import wake_restarting_group
+from deployments.costs.services.mirror import (
     record_reported_spans,
     record_span_ends,
 )
-from deployments.lifecycle.allocation.rules.recovery import may_run_again
-from deployments.lifecycle.allocation.services.checkpoints import KEEP_RESULTS, NOT_DUE, request_checkpoints
-from deployments.lifecycle.allocation.services.lifecycle import write_off_allocations
-from deployments.lifecycle.allocation.services.recovery import wake_restarting_group
-from deployments.lifecycle.nodes.services.loss import record_node_lost, record_node_return
-from deployments.lifecycle.version.selectors import load_version_allocations, load_version_ensemble
+from deployments.ensemble.graph import map_cross_node_dependencies
+from deployments.formats.answers import GivenPort
+from deployments.jobs.progress_services import store_progress_bar
+from deployments.machines.loss import record_node_lost, record_node_return
 from deployments.models import Allocation, Deployment, Part
-from deployments.monitoring.progress.services import store_progress_bar
-from deployments.placement.services.commit import assign_ports
+from deployments.networks.orchestrator import accept_site_subnet_reports
+from deployments.placement.commit import assign_ports
 from deployments.remote.messages import JobState
 from deployments.remote.rules.parts import derive_confirmed_part_state
 from deployments.remote.rules.report_interpretation import (
@@ -43,6 +43,7 @@ from deployments.remote.services.parts import (
     wake_part_sender,
 )
 from deployments.remote.services.routing import resolve_reported_host
+from deployments.results.checkpoints import KEEP_RESULTS, NOT_DUE, request_checkpoints
 from deployments.rules import states
 from deployments.rules.events import EventKind, News
 from deployments.rules.failures import (
@@ -70,8 +71,6 @@ from deployments.services.timeline import (
     record_timeline_event,
     retract_start_events,
 )
-from deployments.spec.ensemble.graph import map_cross_node_dependencies
-from deployments.spec.formats.answers import GivenPort
 from deployments.statements.attempts import (
     AttemptFailed,
     ServiceFinished,
@@ -83,10 +82,11 @@ from deployments.statements.attempts import (
 from deployments.statements.availability import LendingSiteReturned
 from deployments.statements.failures import build_end_cause
 from deployments.statements.service_notices import ServiceNotice
-from deployments.storage.volume.remote.services import record_remote_mounts
+from deployments.versions.selectors import load_version_allocations, load_version_ensemble
+from deployments.volumes.site_services import record_remote_mounts
 from node.models import Node, Peer
 from node.peers.selectors.names import get_site_name
-from node.volume.person_keys import COMPARE
+from node.volumes.person_keys import COMPARE
 from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
 Status = Allocation.Status

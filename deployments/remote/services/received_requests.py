@@ -10,16 +10,16 @@ from django.db.models.functions import Cast, Length
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from deployments.models import Bid, BidRequest
-from deployments.placement.bids.rules.request import RequestedEnsemble
-from deployments.placement.bids.services.locks import get_bid_lock_s, release_bid_reservations
-from deployments.placement.bids.services.predecessors import (
+from deployments.bids.rules.request import RequestedEnsemble
+from deployments.bids.services.locks import get_bid_lock_s, release_bid_reservations
+from deployments.bids.services.predecessors import (
     account_for_own_instances,
     verify_outdated_instances,
     verify_predecessors,
 )
-from deployments.placement.bids.services.rounds import build_local_bids, list_local_nodes
-from deployments.placement.queue.services.queue import compute_queue_ahead
+from deployments.bids.services.rounds import build_local_bids, list_local_nodes
+from deployments.models import Bid, BidRequest
+from deployments.queue.services.queue import compute_queue_ahead
 from deployments.rules.demand import Demand
 from node.pages.live import publish_live_update
 from node.selectors import host_node

@@ -12,12 +12,12 @@ from django.db.models.functions import Greatest
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.backoff import compute_backoff_s
-from deployments.access.subnet.provider import collect_router_reports
-from deployments.billing.cost.services.meter import list_span_ends_to_report, list_spans_to_report
-from deployments.lifecycle.nodes.selectors import find_offline_time
+from deployments.bids.services.bid_terms import resolve_public_hosts
+from deployments.costs.services.meter import list_span_ends_to_report, list_spans_to_report
+from deployments.jobs.rules.progress import load_progress_bar
+from deployments.machines.selectors import find_offline_time
 from deployments.models import Allocation, Deployment, Job
-from deployments.monitoring.progress.rules import load_progress_bar
-from deployments.placement.bids.services.bid_terms import resolve_public_hosts
+from deployments.networks.provider import collect_router_reports
 from deployments.remote.messages import JobState, Wanted
 from deployments.remote.rules.reports import COLUMNS, ObservedState, RemoteInstanceReport
 from deployments.remote.services.jobs import list_reportable_instances, request_job_stop

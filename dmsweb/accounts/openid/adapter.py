@@ -16,8 +16,8 @@ from requests import ConnectionError as NoConnection
 from requests import RequestException, Timeout
 
 from dmsweb.accounts.openid.provider import PROVIDER
-from dmsweb.accounts.openid.rules.claims import derive_login_nonce, validate_userinfo, verify_id_token
-from dmsweb.accounts.openid.rules.discovery import UntrustedProviderError, validate_discovery_document
+from dmsweb.accounts.rules.claims import derive_login_nonce, validate_userinfo, verify_id_token
+from dmsweb.accounts.rules.discovery import UntrustedProviderError, validate_discovery_document
 
 
 class UntrustedLoginError(OAuth2Error):  # type: ignore[misc]

@@ -20,14 +20,14 @@ from capabilities.services import ensure_user_identity, record_audit_entry
 from dmsweb.accounts.live import announce_identity_change
 from dmsweb.accounts.models import User
 from dmsweb.accounts.openid.provider import PROVIDER, load_group_settings
-from dmsweb.accounts.openid.rules.groups import (
+from dmsweb.accounts.roles import assign_role, get_role, get_role_name
+from dmsweb.accounts.rules.groups import (
     EVERYBODY,
     extract_groups,
     resolve_site_role,
     resolve_team_roles,
     select_fallback_rules,
 )
-from dmsweb.accounts.roles import assign_role, get_role, get_role_name
 
 logger = logging.getLogger(__name__)
 GROUPS = "/dms/me/provider/groups"

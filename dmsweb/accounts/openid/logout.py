@@ -19,8 +19,8 @@ from requests import RequestException
 from capabilities.config.numbers import NUMBERS
 from dmsweb.accounts.openid.adapter import CheckedAdapter, fetch_provider_json
 from dmsweb.accounts.openid.logins import revoke_provider_logins
-from dmsweb.accounts.openid.rules.claims import has_signing_key, verify_logout_token
-from dmsweb.accounts.openid.rules.discovery import UntrustedProviderError
+from dmsweb.accounts.rules.claims import has_signing_key, verify_logout_token
+from dmsweb.accounts.rules.discovery import UntrustedProviderError
 
 logger = logging.getLogger(__name__)
 

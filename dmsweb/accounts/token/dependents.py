@@ -5,16 +5,16 @@ from datetime import datetime
 
 from capabilities.models import Token
 from capabilities.services import revoke_issued_tokens
-from deployments.access.open.publishing import publish_address
-from deployments.access.open.token.services import revoke_service_tokens
-from deployments.access.subnet.clients.services import disconnect_subnet_client
+from deployments.addresses.publishing import publish_address
+from deployments.addresses.tokens import revoke_service_tokens
+from deployments.hooks.services import remove_hook
 from deployments.models import Access, Hook, ServiceToken, SubnetClient, WebAddress
-from deployments.operations.hook.services import remove_hook
-from deployments.statements.private_network import DisconnectCause
+from deployments.networks.client_services import disconnect_subnet_client
+from deployments.networks.statements import DisconnectCause
 from dmsweb.accounts.models import PersonInvitation
 from node.models import Invitation
-from node.notice.channels import remove_notice_channel
-from node.notice.models import Channel
+from node.notices.channels import remove_notice_channel
+from node.notices.models import Channel
 
 
 def revoke_dependent_credentials(keys: Collection[str], now: datetime) -> list[str]:

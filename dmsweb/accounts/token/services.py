@@ -17,7 +17,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal, not_found
 from capabilities.rules.times import DAY_S
 from capabilities.services import authorize, ensure_user_identity, get_api_scope
-from deployments.access.exec.ssh_logins import revoke_ssh_logins
+from deployments.exec.ssh_logins import revoke_ssh_logins
 from deployments.selectors import deployment_get
 from dmsweb.accounts.live import announce_account_change
 from dmsweb.accounts.models import ApiToken, User

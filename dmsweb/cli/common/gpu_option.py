@@ -2,8 +2,8 @@
 
 import click
 
-from deployments.spec.ensemble.text.gpu_shorthand import format_gpus, parse_gpus
-from deployments.spec.ensemble.text.shorthand import ShorthandError
+from deployments.ensemble.text.gpu_shorthand import format_gpus, parse_gpus
+from deployments.ensemble.text.shorthand import ShorthandError
 
 
 class GpuShorthand(click.ParamType[str]):

@@ -7,7 +7,7 @@ from typing import Any
 import click
 
 from capabilities.rules.times import parse_span_seconds
-lazy from node.machine.rules.quantities import parse_bytes
+lazy from node.machines.rules.quantities import parse_bytes
 
 
 class FiniteNumber(click.ParamType[float]):

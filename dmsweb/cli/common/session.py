@@ -30,7 +30,7 @@ from dmsweb.client.saved_login import apply_saved_login
 from dmsweb.client.session import SiteSession
 from dmsweb.home import Home
 from node.actors.rules.impact import FIELD
-lazy from dmsweb.cli.familiar.hints import describe_unknown_command
+lazy from dmsweb.cli.compose.hints import describe_unknown_command
 lazy from dmsweb.cli.help.text import write_help
 lazy from dmsweb.client.transport import Transport
 lazy from dmsweb.launch.service.places import become_owner

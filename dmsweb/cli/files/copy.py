@@ -13,40 +13,40 @@ lazy from rich.console import Console
 lazy from rich.progress import DownloadColumn, Progress, TimeElapsedColumn, TransferSpeedColumn
 
 from capabilities.rules.refusal import Refusal
-from deployments.rules.states import ALLOCATION_TERMINAL
-from deployments.spec.formats.archives import (
+from deployments.formats.archives import (
     InvalidArchiveError,
     coalesce_chunks,
     sanitize_archive,
 )
-from deployments.spec.formats.entries import describe_link_escape
-from deployments.spec.formats.ignore import IgnoreRules
-from deployments.spec.formats.paths import normalize_from_root
-from deployments.spec.formats.results import AttemptResults
+from deployments.formats.entries import describe_link_escape
+from deployments.formats.ignore import IgnoreRules
+from deployments.formats.paths import normalize_from_root
+from deployments.results.rules.descriptions import AttemptResults
+from deployments.rules.states import ALLOCATION_TERMINAL
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.files.folder_option import include_option
 from dmsweb.client import answers
-from dmsweb.client.files.results.downloader import fetch_copy_notice, fetch_results_record
-from dmsweb.client.files.results.manifest import RemoteManifest, report_fetched
-from dmsweb.client.files.results.placement import Destination, Origin
-from dmsweb.client.files.results.receiving import (
+from dmsweb.client.history.results import Producer
+from dmsweb.client.instances import choose_instance, fetch_instances
+from dmsweb.client.job_code import fetch_code
+from dmsweb.client.optional_requests import suppress_missing_or_forbidden
+from dmsweb.client.results.downloader import fetch_copy_notice, fetch_results_record
+from dmsweb.client.results.manifest import RemoteManifest, report_fetched
+from dmsweb.client.results.placement import Destination, Origin
+from dmsweb.client.results.receiving import (
     place_download,
     receive_manifest,
     stage_archive,
     stage_download,
 )
-from dmsweb.client.files.selection.complete import require_no_withheld_credentials, scan_copied_folder
-from dmsweb.client.files.selection.named_paths import require_included_paths
-from dmsweb.client.history.results import Producer
-from dmsweb.client.instances import choose_instance, fetch_instances
-from dmsweb.client.job_code import fetch_code
-from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 from dmsweb.client.retry import retry_while_unreachable
-from node.machine.rules.quantities import format_mebibytes
-from workers.storage.browse.packer import get_archive_name, pack_tree_path
-from workers.storage.browse.tree import CHUNK_BYTES, FOLDER, FileOperationError, Tree
-from workers.storage.browse.unpacker import UnpackOptions, unpack_into_tree
-lazy from dmsweb.client.files.file_operation import RemoteFileOperation
+from dmsweb.client.selection.complete import require_no_withheld_credentials, scan_copied_folder
+from dmsweb.client.selection.named_paths import require_included_paths
+from node.machines.rules.quantities import format_mebibytes
+from workers.browse.packer import get_archive_name, pack_tree_path
+from workers.browse.tree import CHUNK_BYTES, FOLDER, FileOperationError, Tree
+from workers.browse.unpacker import UnpackOptions, unpack_into_tree
+lazy from dmsweb.client.uploads.file_operation import RemoteFileOperation
 
 STREAM = "-"
 MESSAGE_BYTES = 1 << 19

@@ -5,7 +5,7 @@ from typing import Any
 
 import click
 
-from deployments.spec.formats.repository import is_repository_address
+from deployments.formats.repository import is_repository_address
 
 
 class FolderOrRepository(click.Path):

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 lazy import asyncio
 
 from capabilities.rules.refusal import Refusal
-lazy from dmsweb.cli.deployment.execute import EXEC
-lazy from dmsweb.cli.deployment.terminal import InputOnlyExecClient
+lazy from dmsweb.cli.exec.execute import EXEC
+lazy from dmsweb.cli.exec.terminal import InputOnlyExecClient
 lazy from dmsweb.client.transport import Transport
 
 if TYPE_CHECKING:

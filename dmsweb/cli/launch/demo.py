@@ -15,22 +15,22 @@ import click
 
 from capabilities.rules.product import DEFAULT_PORT, DMS, ROOT
 from capabilities.rules.refusal import Refusal
+from deployments.formats.answers import Reason
 from deployments.rules.states import TERMINAL
-from deployments.spec.formats.answers import Reason
 from dmsweb.cli.common.options import RenewedTimeout
 from dmsweb.cli.common.output import EXIT_FAILED, Output
 from dmsweb.cli.common.session import Session, cli_command
-from dmsweb.cli.deployment.show import print_suggested_action
-from dmsweb.cli.deployment.waiting import wait_for_deployment
+from dmsweb.cli.deployments.show import print_suggested_action
+from dmsweb.cli.deployments.waiting import wait_for_deployment
 from dmsweb.client import answers
 from dmsweb.launch import control
 from dmsweb.launch.listen import open_listener
 from dmsweb.launch.listen_settings import read_listen_options
 from dmsweb.launch.report import StartupError
-from node.machine.rules.executors import get_abilities
+from node.machines.rules.executors import get_abilities
 lazy from dmsweb.cli.launch.up import abort_start, describe_first_login, start_site_and_wait
-lazy from dmsweb.client.files.ensemble_file import read_valid_ensemble_text
-lazy from workers.executors.docker.engine import INSTALL_HINT
+lazy from dmsweb.client.uploads.ensemble_file import read_valid_ensemble_text
+lazy from workers.docker.engine import INSTALL_HINT
 lazy from workers.executors.process.cgroups import ONLY_ROOT
 
 EXAMPLES = ROOT / "examples"

@@ -24,9 +24,9 @@ from dmsweb.launch.doctor import backups, connections, firewall, hosts, run_mach
 from dmsweb.launch.doctor.check import CheckResult, run_checks
 from dmsweb.launch.doctor.sandbox import build_sandbox_result
 from dmsweb.launch.processes.recipes import PROCESSES_MAX, parse_process_kind
-from node.machine.rules.gpu_state import GpuState, GpuStatus
-from node.machine.rules.gpus import Gpu
-from node.machine.rules.hardware import GpuUse
+from node.machines.rules.gpu_state import GpuState, GpuStatus
+from node.machines.rules.gpus import Gpu
+from node.machines.rules.hardware import GpuUse
 from node.pages.rules.formats import format_time_span
 lazy from dmsweb.cli.launch.up import (
     describe_failed_checks,

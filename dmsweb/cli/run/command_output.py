@@ -7,7 +7,7 @@ import sys
 from collections import defaultdict
 
 from capabilities.rules.legacy_text import is_gap_notice
-from deployments.spec.formats.input_report import InputReportFilter
+from deployments.formats.input_report import InputReportFilter
 from dmsweb.cli.run.start_progress import StartProgress
 from dmsweb.client.attempt_log import AttemptLog, format_notice
 lazy from workers.executors.rotating_log import thin_redraws

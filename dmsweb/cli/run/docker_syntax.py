@@ -7,8 +7,8 @@ import click
 
 from capabilities.rules.units import format_exact_size, parse_binary_size
 from dmsweb.cli.common.command_line import PassthroughCommand, SplitArguments
-from dmsweb.client.script.command import is_script_form
-from node.machine.rules.executors import get_abilities
+from dmsweb.client.scripts.command import is_script_form
+from node.machines.rules.executors import get_abilities
 
 _LETTERS = re.compile(r"-[dit]+")
 

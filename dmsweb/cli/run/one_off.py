@@ -4,17 +4,17 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from capabilities.rules.refusal import Refusal
+from deployments.ensemble.parse import parse_ensemble
 from deployments.rules.names import derive_deployment_name
-from deployments.spec.ensemble.parse import parse_ensemble
-from dmsweb.cli.accounts.price import call_with_price_confirmation
 from dmsweb.cli.common.options import RenewedTimeout
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.project import get_project_options, resolve_deployment_name
-from dmsweb.cli.deployment.source import SourceOptions, load_ensemble_text
-from dmsweb.cli.deployment.waiting import fetch_event_count, wait_for_deployment
-from dmsweb.cli.run.schedule import submit_schedule
+from dmsweb.cli.costs.price import call_with_price_confirmation
+from dmsweb.cli.deployments.project import get_project_options, resolve_deployment_name
+from dmsweb.cli.deployments.source import SourceOptions, load_ensemble_text
+from dmsweb.cli.deployments.waiting import fetch_event_count, wait_for_deployment
+from dmsweb.cli.schedules.verbs import submit_schedule
 from dmsweb.client import answers
-from dmsweb.client.files.uploads import Uploads
+from dmsweb.client.uploads.uploads import Uploads
 
 if TYPE_CHECKING:
     from dmsweb.client.waiting import AwaitedDeployment

@@ -6,8 +6,8 @@ from deployments.rules.outcomes import Outcome
 from deployments.rules.states import COMPLETED
 from dmsweb.cli.common.output import EXIT_DMS_ERROR, format_reason_line
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.local_image import explain_local_image
-from dmsweb.cli.deployment.show import print_placement_warnings
+from dmsweb.cli.deployments.show import print_placement_warnings
+from dmsweb.cli.images.local_image import explain_local_image
 from dmsweb.client import answers
 from dmsweb.client.follower import DeploymentSummary
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden

@@ -10,31 +10,31 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.spec.ensemble.text.command import ShellOperatorError, split_plain_command
-from deployments.spec.ensemble.text.gpu_shorthand import RAM_WITH_GPU
-from deployments.spec.ensemble.text.shorthand import ShorthandError
-from dmsweb.cli.accounts.consent import own_machines_option
-from dmsweb.cli.accounts.price import (
-    accept_price_option,
-    call_with_price_confirmation,
-    create_submitter,
-)
-from dmsweb.cli.array.options import ArrayOptions, after_options, array_options
+from deployments.ensemble.text.command import ShellOperatorError, split_plain_command
+from deployments.ensemble.text.gpu_shorthand import RAM_WITH_GPU
+from deployments.ensemble.text.shorthand import ShorthandError
+from dmsweb.cli.arrays.options import ArrayOptions, after_options, array_options
 from dmsweb.cli.common.command_line import get_split_arguments
 from dmsweb.cli.common.gpu_option import GpuShorthand
 from dmsweb.cli.common.on_option import on_option
 from dmsweb.cli.common.options import FiniteNumber, Seconds, deadline_option, queue_option
 from dmsweb.cli.common.output import EXIT_DMS_ERROR
 from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.cli.consent import own_machines_option
+from dmsweb.cli.costs.price import (
+    accept_price_option,
+    call_with_price_confirmation,
+    create_submitter,
+)
 from dmsweb.cli.files.folder_option import FolderOrRepository, include_option
 from dmsweb.cli.files.stdin import has_input, is_input_ready
 from dmsweb.cli.run.docker_syntax import DockerSize, RunCommand
 from dmsweb.cli.run.script_options import script_options
 from dmsweb.cli.run.timing_options import timing_options
 from dmsweb.client.errors import InvalidArgument
-from dmsweb.client.files.results.mapping import ResultMapping
 from dmsweb.client.job_secrets import add_secrets
-from dmsweb.client.script.script_run import ScriptOptions, ScriptRun
+from dmsweb.client.results.mapping import ResultMapping
+from dmsweb.client.scripts.script_run import ScriptOptions, ScriptRun
 from dmsweb.client.single_task import (
     CPU,
     DISK,
@@ -45,8 +45,8 @@ from dmsweb.client.single_task import (
 )
 from dmsweb.client.submission import DeploymentOptions
 from dmsweb.client.task_preparation import PreparedTask, Rerun, TaskInputs, prepare_task
-from node.machine.rules.executors import get_abilities
-lazy from dmsweb.cli.deployment.show import print_inherited_publications
+from node.machines.rules.executors import get_abilities
+lazy from dmsweb.cli.deployments.show import print_inherited_publications
 lazy from dmsweb.client.env_files import resolve_env_options
 
 STANDALONE_OPTIONS = frozenset(
@@ -383,7 +383,7 @@ def run(
             yes = submitter.price_accepted
             payload |= prepared.build_request()
             if array is not None:
-                from dmsweb.cli.array.follower import (
+                from dmsweb.cli.arrays.follower import (
                     follow_new_array,
                     print_submitted_array,
                     submit_array_request,
@@ -405,7 +405,7 @@ def run(
                     )
                 )
             if times:
-                from dmsweb.cli.run.schedule import submit_schedule
+                from dmsweb.cli.schedules.verbs import submit_schedule
 
                 submit_schedule(session, payload | times, yes=yes)
                 return

@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from dmsweb.client.script.script_run import ScriptOptions
+from dmsweb.client.scripts.script_run import ScriptOptions
 
 
 def script_options(command: Callable[..., None]) -> Callable[..., None]:

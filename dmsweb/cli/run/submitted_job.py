@@ -4,16 +4,16 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from capabilities.rules.product import DMS
-from deployments.spec.ensemble.text.gpu_shorthand import parse_gpus
+from deployments.ensemble.text.gpu_shorthand import parse_gpus
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.project import fetch_display_name
+from dmsweb.cli.deployments.project import fetch_display_name
 from dmsweb.cli.files.stdin import StdinFeeder
 from dmsweb.cli.run.watch import RunWatcher, StopPolicy, format_attach_command
-from dmsweb.client.files.results.downloader import ResultsDownloader
-from dmsweb.client.files.results.mapping import ResultMapping
+from dmsweb.client.results.downloader import ResultsDownloader
+from dmsweb.client.results.mapping import ResultMapping
 from dmsweb.client.single_task import SingleTask
 from dmsweb.client.task_preparation import PreparedTask
-from node.machine.rules.executors import get_abilities
+from node.machines.rules.executors import get_abilities
 
 
 @dataclass(frozen=True, slots=True)

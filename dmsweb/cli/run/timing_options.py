@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from deployments.spec.ensemble.choices import IfMissed, IfRunning
+from deployments.ensemble.choices import IfMissed, IfRunning
 from dmsweb.cli.common.session import Session
 
 

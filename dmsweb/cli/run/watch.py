@@ -14,11 +14,11 @@ from typing import NoReturn
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.rules.browsing import INTERRUPT
+from deployments.browse.rules import INTERRUPT
 from deployments.rules.states import FAILED, RUNNING, TERMINAL
 from dmsweb.cli.common.output import EXIT_DMS_ERROR, EXIT_TIMED_OUT
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.execute import EXEC, build_terminal_fields
+from dmsweb.cli.exec.execute import EXEC, build_terminal_fields
 from dmsweb.cli.files.stdin import ENDED_CODES, NOT_YET, StdinFeeder
 from dmsweb.cli.run.command_output import STREAMS, CommandOutput, discard_writes
 from dmsweb.cli.run.outcome import (
@@ -30,8 +30,6 @@ from dmsweb.cli.run.outcome import (
 )
 from dmsweb.cli.run.start_progress import StartProgress
 from dmsweb.client.attempt_log import AttemptLog
-from dmsweb.client.files.results.downloader import ResultsDownloader
-from dmsweb.client.files.results.mapping import ResultMapping
 from dmsweb.client.follower import (
     DeploymentFollower,
     Event,
@@ -42,11 +40,13 @@ from dmsweb.client.follower import (
     Snapshot,
     Waiting,
 )
+from dmsweb.client.results.downloader import ResultsDownloader
+from dmsweb.client.results.mapping import ResultMapping
 from dmsweb.client.time_limit import compute_deadline, limit_requests, send_within_limit
 from dmsweb.client.waiting import retry_during_outage
 from workers.runtime.boot import is_machine_shutting_down, is_session_ending
-lazy from dmsweb.cli.deployment.terminal import run_exec_session
-lazy from dmsweb.client.files.file_operation import RemoteFileOperation
+lazy from dmsweb.cli.exec.terminal import run_exec_session
+lazy from dmsweb.client.uploads.file_operation import RemoteFileOperation
 
 EXIT_INTERRUPTED = BY_SIGNAL + signal.SIGINT
 SHUTDOWN_REQUEST_S = 10.0

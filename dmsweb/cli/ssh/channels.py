@@ -10,14 +10,14 @@ from typing import Final, cast
 import asyncssh
 
 from capabilities.rules.refusal import Refusal
-from deployments.access.exec.rules import SshCommand, is_locale_variable
+from deployments.exec.rules import SshCommand, is_locale_variable
 from dmsweb.cli.common.output import replace_control_characters
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.execute import EXEC
+from dmsweb.cli.exec.execute import EXEC
 from dmsweb.cli.ssh.terminal import RemoteTerminal, open_remote_terminal
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden
+from workers.addresses.streams import StreamPair, StreamPairProtocol, splice
 from workers.executors.sessions import SIGNALS
-from workers.streams.connection.streams import StreamPair, StreamPairProtocol, splice
 
 # OpenSSH's exit code for a fault of its own.
 EXIT_SSH_ERROR: Final = 255

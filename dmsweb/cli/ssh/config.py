@@ -16,7 +16,7 @@ lazy from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519Privat
 from capabilities.rules.atomic_files import PRIVATE, write_atomically
 from capabilities.rules.product import INSTALLED, ROOT
 from capabilities.rules.refusal import Refusal
-from deployments.access.exec.rules import SSH_SUFFIX
+from deployments.exec.rules import SSH_SUFFIX
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.ssh import handover
 from dmsweb.client import saved_login

@@ -13,7 +13,7 @@ from typing import Final
 import asyncssh
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.port.forward import ForwardTarget
+from dmsweb.cli.addresses.forward import ForwardTarget
 from dmsweb.cli.ssh.channels import CommandChannel, ForwardedChannel, SshDestination
 from dmsweb.cli.ssh.config import DEFAULT_USER
 

@@ -11,7 +11,7 @@ from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidURI
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.terminal import connect_site_websocket
+from dmsweb.cli.exec.terminal import connect_site_websocket
 from dmsweb.client.errors import SiteRefusal
 from dmsweb.client.sockets import FIRST_WINDOW_BYTES, build_websocket_refusal
 

@@ -12,15 +12,15 @@ import click
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.access.exec.rules import SSH_SUFFIX
+from deployments.exec.rules import SSH_SUFFIX
 from dmsweb.cli.common.command_line import PassthroughCommand, SplitArguments, get_split_arguments
 from dmsweb.cli.common.session import Session, cli_command
-from dmsweb.cli.deployment.project import (
+from dmsweb.cli.deployments.project import (
     deployment_argument,
     deployment_exists,
     resolve_deployment_and_services,
 )
-from dmsweb.cli.deployment.services import resolve_replica_names
+from dmsweb.cli.deployments.services import resolve_replica_names
 from dmsweb.cli.ssh import config, handover
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 from dmsweb.client.saved_login import SavedLogin

@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from pathlib import Path
 
-from dmsweb.client.files.results.mapping import ResultMapping
 from dmsweb.client.history.database import History, bound_paths_below, open_history
+from dmsweb.client.results.mapping import ResultMapping
 from dmsweb.home import Home
 
 

@@ -8,17 +8,17 @@ from typing import Final
 from urllib.parse import unquote_to_bytes
 
 from capabilities.rules.refusal import Refusal
-from deployments.spec.ensemble.job_defaults import RUN_FOLDER, SINGLE_JOB_NAME
-from deployments.spec.formats.bundle import compute_chunk_digest
-from deployments.spec.formats.code_files import EarlierResultPaths
-from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, format_mtime
+from deployments.ensemble.job_defaults import RUN_FOLDER, SINGLE_JOB_NAME
+from deployments.formats.bundle import compute_chunk_digest
+from deployments.formats.code_files import EarlierResultPaths
+from deployments.formats.entries import BUNDLE_CHUNK_BYTES, format_mtime
 from dmsweb.client import answers
-from dmsweb.client.files.selection.upload import SelectedUpload
 from dmsweb.client.history.database import open_history
 from dmsweb.client.history.results import ResultHistory
+from dmsweb.client.selection.upload import SelectedUpload
 from dmsweb.client.session import SiteSession
 from dmsweb.client.single_task import FOLDER
-from workers.storage.browse.tree import format_file_name
+from workers.browse.tree import format_file_name
 
 PAGE_SIZE: Final = 5000
 NAMED_MAX: Final = 5

@@ -13,13 +13,13 @@ from urllib.parse import quote
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from deployments.ensemble.job_defaults import RUN_COMMAND, RUN_FOLDER
 from deployments.rules.overrides import Setting
-from deployments.spec.ensemble.job_defaults import RUN_COMMAND, RUN_FOLDER
 from dmsweb.client import answers
 from dmsweb.client.instances import build_log_path, fetch_instances
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 from dmsweb.client.rerun.changed_files import describe_changes_since
-from dmsweb.client.script.lender import Lender
+from dmsweb.client.scripts.lender import Lender
 from dmsweb.client.session import SiteSession
 from dmsweb.client.single_task import SingleTask
 from dmsweb.client.submission import Submitter

@@ -11,7 +11,7 @@ from dmsweb.client.reporting import join_first
 from dmsweb.client.session import SiteSession
 from dmsweb.client.submission import DeploymentOptions
 from dmsweb.client.time_limit import compute_deadline
-lazy from dmsweb.client.files.results.downloader import ResultsDownloader
+lazy from dmsweb.client.results.downloader import ResultsDownloader
 
 # Results may still be on their way from a lender. A job that continues has them anyway, so it waits only briefly.
 FINISHED_WAIT_S: Final = 600.0

@@ -5,16 +5,16 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
-from deployments.spec.formats.ignore import DMSIGNORE, IgnorePatterns, IgnoreRules
+from deployments.formats.ignore import DMSIGNORE, IgnorePatterns, IgnoreRules
 from dmsweb.client.errors import InvalidArgument
-from dmsweb.client.files.ignore import read_ignore_file
-from dmsweb.client.files.selection.complete import require_no_withheld_credentials, scan_copied_folder
-from dmsweb.client.files.selection.named_paths import require_included_paths
 from dmsweb.client.reporting import Reporter
+from dmsweb.client.selection.complete import require_no_withheld_credentials, scan_copied_folder
+from dmsweb.client.selection.named_paths import require_included_paths
+from dmsweb.client.uploads.ignore import read_ignore_file
 from dmsweb.home import Home
-from workers.storage.browse.tree import LINKS_MAX, format_file_name
-from workers.storage.transfer.exclusions import Exclusions
-from workers.storage.transfer.listing import VolumeEntry
+from workers.browse.tree import LINKS_MAX, format_file_name
+from workers.transfers.exclusions import Exclusions
+from workers.transfers.listing import VolumeEntry
 
 
 def read_exclusions(

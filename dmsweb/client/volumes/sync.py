@@ -11,16 +11,16 @@ from typing import Final, TypedDict
 
 from capabilities.rules.legacy_text import is_not_a_folder_error
 from capabilities.rules.refusal import Refusal
-from dmsweb.client.files.file_operation import RemoteFileOperation
 from dmsweb.client.retry import retry_while_unreachable
 from dmsweb.client.session import SiteSession
+from dmsweb.client.uploads.file_operation import RemoteFileOperation
 from dmsweb.client.volumes.lookup import build_volume_selector, find_volume, get_or_create_volume
 from dmsweb.client.volumes.selection import decode_path, describe_broken_links, read_exclusions
-from workers.storage.browse.tree import WITHHELD, FileOperationError, format_file_name
-from workers.storage.transfer.dry_run import DryRun
-from workers.storage.transfer.endpoint import TransferEndpoint
-from workers.storage.transfer.exclusions import Exclusions
-from workers.storage.transfer.sync import LocalEndpoint, SyncPass
+from workers.browse.tree import WITHHELD, FileOperationError, format_file_name
+from workers.transfers.dry_run import DryRun
+from workers.transfers.endpoint import TransferEndpoint
+from workers.transfers.exclusions import Exclusions
+from workers.transfers.sync import LocalEndpoint, SyncPass
 
 FILES: Final = "/dms/node/volume/files"
 

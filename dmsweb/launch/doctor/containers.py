@@ -13,8 +13,8 @@ from urllib.parse import urlsplit
 
 from capabilities.rules.full_disk import find_least_free_folder
 from dmsweb.launch.doctor.check import CheckResult
-from node.machine.rules.engines import DOCKER_SOCKET, EngineTraits, list_other_sockets
-lazy from workers.executors.docker.engine import Engine
+from node.machines.rules.engines import DOCKER_SOCKET, EngineTraits, list_other_sockets
+lazy from workers.docker.engine import Engine
 
 COST = "no containers; commands run in the process sandbox only"
 DEFAULT_SOCKET = DOCKER_SOCKET

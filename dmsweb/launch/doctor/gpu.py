@@ -5,9 +5,9 @@ import shutil
 
 from dmsweb.launch.doctor.check import CheckResult
 from dmsweb.launch.doctor.containers import query_engine, resolve_engine_socket
-from node.machine.rules.engines import EngineTraits
-from node.machine.rules.gpus import AMD, NVIDIA, NVIDIA_HOOK, get_gpu_root
-from node.machine.rules.nvidia_toolkit import UPDATE_HINT, find_unsafe_toolkit_version
+from node.machines.rules.engines import EngineTraits
+from node.machines.rules.gpus import AMD, NVIDIA, NVIDIA_HOOK, get_gpu_root
+from node.machines.rules.nvidia_toolkit import UPDATE_HINT, find_unsafe_toolkit_version
 lazy from workers.probes.gpu import read_gpus
 
 NVIDIA_PCI_ID = "0x10de"

@@ -6,7 +6,7 @@ from urllib.error import URLError
 from urllib.parse import urlsplit
 from urllib.request import urlopen
 
-from dmsweb.accounts.openid.rules.discovery import (
+from dmsweb.accounts.rules.discovery import (
     UntrustedProviderError,
     build_discovery_url,
     validate_discovery_document,

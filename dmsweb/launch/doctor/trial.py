@@ -4,12 +4,12 @@ from collections.abc import Sequence
 
 from dmsweb.home import Home
 from dmsweb.launch.doctor.check import CheckResult
-from node.machine.rules.gpu_state import GpuState, GpuStatus, find_gpu_states
-from node.machine.rules.gpus import NVIDIA, Gpu
+from node.machines.rules.gpu_state import GpuState, GpuStatus, find_gpu_states
+from node.machines.rules.gpus import NVIDIA, Gpu
 from node.pages.rules.states import get_state_label
-from workers.executors.docker.engine import Engine
-from workers.executors.docker.nvidia import list_device_ids
-from workers.executors.docker.self_test import VOLUME, TrialError, find_gpu_problem, run_trial_container
+from workers.docker.engine import Engine
+from workers.docker.nvidia import list_device_ids
+from workers.docker.self_test import VOLUME, TrialError, find_gpu_problem, run_trial_container
 from workers.probes.cuda_health import run_test_computation
 from workers.probes.gpu import list_gpu_uses
 

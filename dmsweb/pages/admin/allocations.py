@@ -15,10 +15,10 @@ from django.utils.text import Truncator
 from capabilities.admin import build_fixed_values_filter
 from capabilities.paging import prefix_related_fields
 from capabilities.rules.units import GIB
+from deployments.ensemble.model import AllocationType
 from deployments.models import RELATED_DEFERRED_FIELDS, Allocation, Part
 from deployments.models.allocation import PAUSED_INSTANCE, RESTARTING, STANDING
 from deployments.rules.states import ALLOCATION_TERMINAL, AllocationStatus
-from deployments.spec.ensemble.model import AllocationType
 from dmsweb.pages.admin.columns import (
     format_allocation_name,
     format_allocation_title,
@@ -34,7 +34,7 @@ from dmsweb.pages.admin.filters import ChoiceFilter, DeploymentFilter, NodeFilte
 from dmsweb.pages.templatetags.dms import amount, badge, time_ago
 from dmsweb.pages.templatetags.panel import NOTHING
 from node.admin import invoke_and_report
-from node.machine.rules.executors import list_executor_names
+from node.machines.rules.executors import list_executor_names
 from node.models import DOCUMENTS as NODE_DOCUMENTS
 from node.models import PortReservation
 from node.pages.rules.states import get_state_label

@@ -9,8 +9,8 @@ from django.utils.html import format_html, format_html_join
 from django.utils.safestring import SafeString
 
 from capabilities.models import Identity
+from deployments.ensemble.job_defaults import SINGLE_JOB_NAME
 from deployments.models import Allocation, Deployment
-from deployments.spec.ensemble.job_defaults import SINGLE_JOB_NAME
 from node.models import Node
 from node.pages.rules.formats import shorten_id
 

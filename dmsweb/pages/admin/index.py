@@ -15,7 +15,7 @@ from deployments.selectors import visible_to
 from dmsweb.pages.admin.tokens import select_valid_tokens
 from dmsweb.pages.navigation import ADMIN_LISTS, NavigationPage
 from node.hosts.selectors import get_leader_node
-from node.machine.rules.hardware import HardwareFacts
+from node.machines.rules.hardware import HardwareFacts
 from node.models import PortReservation
 from node.pages.rules.formats import format_count
 from node.selectors import nodes_visible_to

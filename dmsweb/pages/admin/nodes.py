@@ -20,14 +20,14 @@ from dmsweb.pages.admin.filters import ChoiceFilter
 from dmsweb.pages.templatetags.dms import amount, badge, time_ago
 from dmsweb.pages.templatetags.panel import NOTHING
 from node.admin import NodeAdmin, invoke_and_report
-from node.capability.views import BENCHMARK
-from node.machine.rules.gpu_state import GpuStatus, find_gpu_states
-from node.machine.rules.hardware import GpuUse
-from node.machine.services.balance import build_ledger_account
-from node.machine.views import DRAIN
+from node.machines.rules.gpu_state import GpuStatus, find_gpu_states
+from node.machines.rules.hardware import GpuUse
+from node.machines.services.balance import build_ledger_account
+from node.machines.views import DRAIN
 from node.models import Node, Reservation, UsageSample
 from node.pages.rules.formats import format_core_number, format_count, format_gib
 from node.pages.rules.states import ACTIONS, get_state_label
+from node.profile.views import BENCHMARK
 from node.selectors import read_row_resources
 from node.workers.selectors import WITHOUT_WORKER, compute_node_state
 

@@ -24,12 +24,11 @@ from deployments.selectors import describe_access_denial, visible_to
 from deployments.statements.groups import format_subjects
 from dmsweb.pages.rules import compute_lifetime_bar_length
 from dmsweb.pages.vanished import build_vanished_url
+from dmsweb.pages.wording.capitals import capitalize_statement, capitalize_unless_name
 from dmsweb.pages.wording.rendering import LONG_ID, render_hint_html, render_hint_text
-from dmsweb.pages.wording.rules.capitals import capitalize_statement, capitalize_unless_name
 from node.actors import invocation
-from node.capability.rules.money import HourlyTotal, parse_money_or_none
-from node.machine.rules.instances import to_public_allocation_id
-from node.machine.rules.quantities import format_byte_size
+from node.machines.rules.instances import to_public_allocation_id
+from node.machines.rules.quantities import format_byte_size
 from node.models import Node
 from node.pages.panel import reverse_page_url
 from node.pages.rules.formats import (
@@ -41,6 +40,7 @@ from node.pages.rules.formats import (
 )
 from node.pages.rules.meters import Meter
 from node.pages.rules.states import ACTIONS, STATES, get_state_display, get_state_label
+from node.profile.rules.money import HourlyTotal, parse_money_or_none
 
 register = template.Library()
 # A list draws the same icons and badges hundreds of times.

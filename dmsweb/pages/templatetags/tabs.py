@@ -4,7 +4,7 @@ from django import template
 
 from deployments.models import Allocation
 from deployments.pages.tabs.header import DeploymentHeader
-from dmsweb.proxy.rules.hosts import find_service_host, split_host_header
+from dmsweb.addresses.rules.hosts import find_service_host, split_host_header
 from node.site.selectors import get_apps_domain
 
 register = template.Library()

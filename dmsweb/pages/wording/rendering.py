@@ -9,11 +9,11 @@ from django.utils.html import escape, format_html, format_html_join
 from django.utils.safestring import SafeString
 
 from capabilities.audit.selectors import load_names_by_did
+from deployments.consent.behaviors import CONSENT
 from deployments.pages.tabs.header import PATHS
-from deployments.placement.consent.behaviors import CONSENT
 from deployments.views import NEW
 from dmsweb.pages.navigation import SECTIONS
-from dmsweb.pages.wording.rules.commands import HintCommand, split_hint_commands
+from dmsweb.pages.wording.commands import HintCommand, split_hint_commands
 from node.pages.rules.formats import shorten_id
 
 DID: Final = re.compile(r"\bdid:key:[1-9A-HJ-NP-Za-km-z]{20,}")

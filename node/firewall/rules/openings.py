@@ -5,7 +5,7 @@ from ipaddress import IPv4Interface
 from typing import Final
 
 from node.firewall.rules.egress import FirewallOpening
-from node.machine.rules.ports import HIGHEST_PORT
+from node.machines.rules.ports import HIGHEST_PORT
 
 EXAMPLES: Final = "192.168.1.20, 192.168.1.20:445, 192.168.1.20:53/udp or 10.1.0.0/16"
 SHOWN_MAX: Final = 60

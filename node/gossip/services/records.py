@@ -14,7 +14,7 @@ from capabilities.rules.times import ns_to_datetime
 from capabilities.rules.version import get_release_version
 from capabilities.selectors import get_site_context
 from node.gossip.rules.records import SignedRecord, SiteRecord
-from node.machine.services.hardware import record_node_event
+from node.machines.services.hardware import record_node_event
 from node.models import Peer, PoolMember
 from node.peers.exclusions import clear_pool_removal
 from node.peers.rules.membership import Membership

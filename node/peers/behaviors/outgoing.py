@@ -9,10 +9,10 @@ from capabilities.rules.refusal import Refusal
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 from node.actors.rules.shapes import Shaped
-from node.cap.ways import WaysLeft, list_access_despite_block
 from node.models import Outgoing, Peer
 from node.peers.selectors.machines import find_site
 from node.peers.services import outgoing, peers
+from node.permissions.ways import WaysLeft, list_access_despite_block
 
 
 class BlockRequest(Message):

@@ -11,11 +11,11 @@ from capabilities.selectors import get_site_context
 from capabilities.token.rules.access_check import check_local_access
 from capabilities.token.rules.chains import allows_delegation, covered
 from capabilities.token.rules.tokens import Token
-from node.cap.presented_tokens import list_presented_tokens
 from node.models import Peer
 from node.peers.rules.invitations import describe_site_capability
 from node.peers.rules.membership import MEMBER_CAPABILITIES
 from node.peers.selectors.pools import list_fellow_members, load_own_memberships
+from node.permissions.presented_tokens import list_presented_tokens
 
 
 def load_peer_agreements() -> dict[str, dict[str, Any]]:

@@ -7,10 +7,10 @@ from capabilities.anchor.rules.agreements import AnchorScope
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.selectors import get_site_context
-from node.cap.presented_tokens import list_presented_tokens
 from node.models import Peer, PoolMember
 from node.peers.rules.membership import Membership
 from node.peers.selectors.names import derive_peer_identity_name
+from node.permissions.presented_tokens import list_presented_tokens
 
 
 def load_own_memberships(*, with_expired: bool = False) -> dict[str, Membership]:

@@ -16,7 +16,7 @@ from node.peers.selectors.live_status import (
 from node.peers.services import host
 from node.selectors import SEES_PEERS, peers_visible_to
 
-# Why the libp2p host does not accept a message, as `node.network.admission` and the loop count it, in plain words.
+# Why the libp2p host does not accept a message, as `node.p2p.admission` and the loop count it, in plain words.
 REFUSED = {
     "signature": "wrongly signed",
     "format": "malformed",

@@ -18,8 +18,8 @@ from node.actors.actor import get_local_actor
 from node.actors.rules.envelope import Envelope, EnvelopeError, Payload
 from node.actors.rules.handle import EMPTY, Handle
 from node.models import Peer
-from node.network.admission import REVOCATION, TOPICS
 from node.outside import OUTSIDE
+from node.p2p.admission import REVOCATION, TOPICS
 from node.peers.rules.delivery import RefusedThere, Unreachable
 from node.peers.services.host import fetch_connected_peers, is_p2p_host_up
 from node.peers.services.parallel import run_concurrently

@@ -37,7 +37,7 @@ from node.actors.rules.envelope import compose_envelope
 from node.actors.rules.handle import Handle
 from node.actors.rules.inboxes import REPLY_TO
 from node.gossip.messages import GOSSIP_TASK
-from node.machine.services.hardware import record_node_event
+from node.machines.services.hardware import record_node_event
 from node.models import Invitation, Peer
 from node.peers.exclusions import clear_agreement_end, find_agreement_end, record_agreement_end
 from node.peers.rules import invitations

@@ -12,8 +12,8 @@ from capabilities.rules.version import get_release_version
 from node.actors.actor import get_local_actor
 from node.actors.rules.handle import EMPTY
 from node.models import Peer
-from node.network.admission import HELLO
 from node.outside import OUTSIDE
+from node.p2p.admission import HELLO
 from node.peers.rules.endpoint import is_libp2p_only_route, is_loopback_address
 from node.peers.rules.multiaddr import extract_peer_id, is_multiaddr
 from node.peers.services import connections, hello

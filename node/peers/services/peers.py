@@ -20,10 +20,10 @@ from capabilities.statement_columns import build_event_columns
 from node.actors.registry import Call
 from node.hosts.rules.lease import get_own_leader_term
 from node.hosts.selectors import list_host_urls
-from node.machine.services.hardware import record_node_event
+from node.machines.services.hardware import record_node_event
 from node.models import Node, Peer, PeerEvent
-from node.notice.rules.kinds import Kind
-from node.notice.services import notify_operators
+from node.notices.rules.kinds import Kind
+from node.notices.services import notify_operators
 from node.outside import OUTSIDE
 from node.pages.live import publish_live_update
 from node.peers.exclusions import clear_blocked_cache, clear_pool_removal, require_agreement_not_ended
@@ -46,7 +46,7 @@ from node.statements.sites import (
     SiteShutDown,
     SiteUnblocked,
 )
-from node.volume.person_keys import COMPARE
+from node.volumes.person_keys import COMPARE
 from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
 SEEN_EVERY = timedelta(seconds=NUMBERS.peer_seen_every_s)

@@ -21,7 +21,7 @@ from capabilities.services import ensure_peer_identity, revoke_issued_tokens
 from capabilities.token.delegation import delegate_received_tokens
 from capabilities.token.rules.tokens import Token, issue_token
 from capabilities.token.waiver import waive_tokens
-from node.machine.services.hardware import record_node_event
+from node.machines.services.hardware import record_node_event
 from node.models import Peer, PoolMember
 from node.peers.rules.invitations import TOPICS
 from node.peers.rules.membership import MEMBER_CAPABILITIES, Membership

@@ -22,8 +22,8 @@ from node.actors.actor import get_local_actor
 from node.actors.rules.envelope import Envelope
 from node.actors.rules.handle import EMPTY
 from node.models import Node
-from node.network.admission import REVOCATION
 from node.outside import OUTSIDE
+from node.p2p.admission import REVOCATION
 from node.peers.services.outgoing import REVOKE
 from node.wake import NETWORK_QUEUE, enqueue_on_commit
 

@@ -10,7 +10,7 @@ import random
 from itertools import count
 from typing import Any
 
-from deployments.spec.formats.bundle import MANAGED_VOLUMES
+from deployments.formats.bundle import MANAGED_VOLUMES
 from tests.e2e.walk.model import DATA, FOLDER, PROJECT, PROVIDER, ROLES, Person, Project, Version, Volume
 from tests.e2e.walk.sites import ADMIN, COMMAND_MAX_S, Answer, Sites
 from tests.support.services import wait_for

@@ -10,7 +10,7 @@ from tests.support.backups import set_up_repository
 from tests.support.deployments.volume_copies import VolumeSite
 from tests.support.require import require
 from tests.support.web.people import people as people
-from workers.storage.backup.access import get_backup_work_path
+from workers.backups.access import get_backup_work_path
 
 
 @pytest.fixture(autouse=True, scope="module")

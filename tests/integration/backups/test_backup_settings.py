@@ -8,10 +8,10 @@ from django.conf import settings
 from capabilities.models import AuditEntry
 from capabilities.rules.refusal import Refusal
 from node.actors.invocation import invoke
-from node.backup.models import BackupRepository, BackupRun, Snapshot
-from node.backup.rules.location import RepositoryLocation
-from node.backup.selectors import unseal_repository_location
-from node.backup.services import seal_repository_location
+from node.backups.models import BackupRepository, BackupRun, Snapshot
+from node.backups.rules.location import RepositoryLocation
+from node.backups.selectors import unseal_repository_location
+from node.backups.services import seal_repository_location
 from tests.support.backups import KEY, set_up_repository
 
 TIMES = {"schedule": "0 3 * * *", "time_zone": "UTC", "keep_daily": 7, "keep_weekly": 4, "keep_monthly": 6}

@@ -5,28 +5,28 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
-from deployments.access.open.traffic import record_deployment_uses
+from deployments.addresses.traffic import record_deployment_uses
+from deployments.backups.dumps import find_missing_dumps
+from deployments.backups.recovery_selectors import find_newest_backup
+from deployments.backups.selectors import list_volumes_to_back_up
+from deployments.backups.services import report_unsavable_volumes
 from deployments.models import Deployment
-from deployments.operations.sleep.services import resume_sleep, wake_sleeping_deployment
-from deployments.placement.quota.services import set_quota
+from deployments.quotas.services import set_quota
 from deployments.services.stop import request_deployment_stop
+from deployments.sleep.services import resume_sleep, wake_sleeping_deployment
 from deployments.statements.requests import StopRequested
-from deployments.storage.backup.dumps import find_missing_dumps
-from deployments.storage.backup.selectors import list_volumes_to_back_up
-from deployments.storage.backup.services import report_unsavable_volumes
-from deployments.storage.recovery.selectors import find_newest_backup
-from node.backup.models import BackupRepository, Snapshot
-from node.backup.snapshots import expire_snapshots, sync_snapshot_rows
+from node.backups.models import BackupRepository, Snapshot
+from node.backups.snapshots import expire_snapshots, sync_snapshot_rows
 from node.models import Node, Volume
-from node.notice.models import Notice
+from node.notices.models import Notice
 from tests.support.deployments import factories
 from tests.support.deployments.idle_time import fall_asleep
 from tests.support.deployments.updates import make_service, make_service_ensemble, run_until_settled
 from tests.support.deployments.volume_copies import place
 from tests.support.live.restore import restore_volume
 from tests.support.rotation import rotate
-from workers.storage.backup.access import open_site_repository
-from workers.storage.backup.volumes.snapshots import back_up_volumes
+from workers.backups.access import open_site_repository
+from workers.backups.snapshots import back_up_volumes
 
 __all__ = ["place"]
 DUMP = {"command": ["dump"], "leave_out": ["/data"]}

@@ -17,16 +17,16 @@ from docker.models.containers import Container
 from capabilities.config.numbers import NUMBERS
 from tests.support.engine import connect_to_engine
 from tests.support.services import wait_for
+from workers.docker.engine import Engine
+from workers.docker.hooks import backup_pause, exec_lock
+from workers.docker.hooks.backup_pause import BackupPause, release_orphaned_pauses, was_paused_since
 from workers.executors.base import ExecutorError
-from workers.executors.docker.engine import Engine
-from workers.executors.docker.hooks import backup_pause, exec_lock
-from workers.executors.docker.hooks.backup_pause import BackupPause, release_orphaned_pauses, was_paused_since
 from workers.images import base
 
 FREEZE_ERROR = "OCI runtime pause failed: unable to freeze: unknown"
 HOLDS = """import pathlib, sys
-from workers.executors.docker.engine import Engine
-from workers.executors.docker.hooks.backup_pause import BackupPause
+from workers.docker.engine import Engine
+from workers.docker.hooks.backup_pause import BackupPause
 pause = BackupPause(Engine(), sys.argv[1], pathlib.Path(sys.argv[2]), "x-1")
 print("paused", flush=True)
 sys.stdin.read()

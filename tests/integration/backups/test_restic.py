@@ -10,12 +10,12 @@ import pytest
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from node.backup.rules.location import RepositoryLocation
-from node.backup.rules.tags import SnapshotTags
+from node.backups.rules.location import RepositoryLocation
+from node.backups.rules.tags import SnapshotTags
 from node.workers import stopping
 from tests.support.require import require
 from tests.support.restic_repository import create_repository
-from workers.storage.backup.restic import Restic
+from workers.backups.restic import Restic
 
 TAGS = SnapshotTags(site="did:key:z6Mk", reason="request", node="1", folder="ab", name="data")
 
@@ -102,7 +102,7 @@ def test_foreign_lock_with_the_same_host_name_is_kept(restic, saved, monkeypatch
     with pytest.raises(Refusal):
         list(chunks)
     with monkeypatch.context() as patch, pytest.raises(Refusal) as refusal:
-        patch.setattr("workers.storage.backup.restic.NUMBERS", replace(NUMBERS, backup_lock_wait_s=1.0))
+        patch.setattr("workers.backups.restic.NUMBERS", replace(NUMBERS, backup_lock_wait_s=1.0))
         restic.check()
     assert refusal.value.code == "repository_locked"
     other.check()

@@ -6,9 +6,9 @@ from dataclasses import replace
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from node.backup.rules.location import RepositoryLocation
+from node.backups.rules.location import RepositoryLocation
 from tests.support.backups import KEY, S3_KEYS, run_s3_server, run_sftp_server
-from workers.storage.backup.access import ensure_repository
+from workers.backups.access import ensure_repository
 
 
 def refused(location, **changes):

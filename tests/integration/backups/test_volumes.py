@@ -11,17 +11,17 @@ import pytest
 from django.utils import timezone
 
 from capabilities.services import ensure_user_identity
-from deployments.access.worker_interfaces import OpenFailedError
+from deployments.backups.selectors import describe_skipped_volumes, list_volumes_to_back_up
+from deployments.backups.services import record_backup_outcome
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Transfer, VolumeBackup
-from deployments.placement.quota.services import set_quota
-from deployments.storage.backup.selectors import describe_skipped_volumes, list_volumes_to_back_up
-from deployments.storage.backup.services import record_backup_outcome
+from deployments.quotas.services import set_quota
+from deployments.worker_interfaces import OpenFailedError
 from dmsweb.accounts.services import create_user
-from node.backup.models import Snapshot
-from node.backup.snapshots import sync_snapshot_rows
+from node.backups.models import Snapshot
+from node.backups.snapshots import sync_snapshot_rows
 from node.models import Volume
-from node.notice.models import Notice
+from node.notices.models import Notice
 from tests.support import trees
 from tests.support.deployments import factories
 from tests.support.deployments.volume_copies import VolumeSite, get_refusal
@@ -29,15 +29,15 @@ from tests.support.deployments.volume_copies import place as place
 from tests.support.live.restore import restore_volume
 from tests.support.rotation import rotate
 from tests.support.trees import MIB, describe_folder
-from workers.executors.docker.engine import build_unreachable_error
-from workers.storage.backup.access import get_backup_work_path, open_site_repository
-from workers.storage.backup.restic import Restic
-from workers.storage.backup.volumes import owners, snapshots
-from workers.storage.backup.volumes.mirror import Mirror, trim_mirrors
-from workers.storage.backup.volumes.mount_view import build_mount_view_command, can_create_mount_view
-from workers.storage.backup.volumes.restore import delete_fetched_snapshots, restore_snapshot_to_folder
-from workers.storage.backup.volumes.snapshots import back_up_volumes, run_requested_backups
-from workers.streams import terminals
+from workers.backups import owners, snapshots
+from workers.backups.access import get_backup_work_path, open_site_repository
+from workers.backups.mirror import Mirror, trim_mirrors
+from workers.backups.mount_view import build_mount_view_command, can_create_mount_view
+from workers.backups.restic import Restic
+from workers.backups.restore import delete_fetched_snapshots, restore_snapshot_to_folder
+from workers.backups.snapshots import back_up_volumes, run_requested_backups
+from workers.docker.engine import build_unreachable_error
+from workers.exec import terminals
 
 
 def filled(folder: Path) -> None:
@@ -123,7 +123,7 @@ def test_deleted_volume_can_be_restored_and_its_mirror_is_removed(
     site: VolumeSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshots, "can_create_mount_view", lambda: False)
-    monkeypatch.setattr("workers.storage.backup.volumes.mirror.FREE_PART", 0)
+    monkeypatch.setattr("workers.backups.mirror.FREE_PART", 0)
     site.volume("data", "precious")
     number = saved(site, "data")
     assert list(get_backup_work_path("mirrors").iterdir())

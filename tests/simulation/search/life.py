@@ -8,7 +8,7 @@ from functools import partial
 
 from capabilities.rules.refusal import Refusal
 from deployments.rules import states
-from node.capability.rules.preferences import GUEST_HOURS
+from node.profile.rules.preferences import GUEST_HOURS
 from tests.simulation.search.referee import Referee
 from tests.simulation.search.shop import Shop
 from tests.support.simulation.consistency import wait_until_settled

@@ -6,8 +6,8 @@ from deployments.engine.facts import DeploymentFacts
 from deployments.engine.plan import FinishUpdate, PlacementAction
 from deployments.engine.rules.phases import Phase
 from deployments.engine.subjects import Instance
+from deployments.ensemble.model import CONTINUE
 from deployments.rules.states import AllocationStatus, Desired, UpdateState
-from deployments.spec.ensemble.model import CONTINUE
 from tests.simulation.search.shop import REPLICAS
 from tests.simulation.search.steps import Step, get_target_facts, has_cause, list_stopped
 

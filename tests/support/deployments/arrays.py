@@ -7,10 +7,10 @@ from typing import Any
 from django.utils import timezone
 
 from capabilities.models import Identity
+from deployments.arrays.feeder import advance_array
 from deployments.engine.advance import deployment_advance
 from deployments.engine.freed_resources import handle_freed_resources
 from deployments.models import Allocation, Array, ArrayTask, Deployment
-from deployments.operations.array.feeder import advance_array
 from deployments.rules import states
 from node.actors.invocation import invoke
 from node.models import Node

@@ -11,17 +11,17 @@ import time_machine
 from django.utils import timezone
 
 from capabilities.services import ensure_peer_identity
-from deployments.billing.cost.rules.amounts import ChargeKind
-from deployments.billing.cost.rules.contract import SignedContract, derive_contract_did
-from deployments.billing.cost.rules.signed_documents import Deed
-from deployments.billing.cost.rules.spans import ClockReading, Span, to_epoch_second
-from deployments.billing.cost.rules.statement import MeterSum, SignedStatement
-from deployments.billing.cost.rules.terms import NS, Terms
-from deployments.billing.cost.selectors import sum_charges
-from deployments.billing.cost.services import contracts, meter, statements
+from deployments.allocations.rules.assignments import ExecutionEnd
+from deployments.allocations.services.reports import record_allocation_end
+from deployments.costs.rules.amounts import ChargeKind
+from deployments.costs.rules.contract import SignedContract, derive_contract_did
+from deployments.costs.rules.signed_documents import Deed
+from deployments.costs.rules.spans import ClockReading, Span, to_epoch_second
+from deployments.costs.rules.statement import MeterSum, SignedStatement
+from deployments.costs.rules.terms import NS, Terms
+from deployments.costs.selectors import sum_charges
+from deployments.costs.services import contracts, meter, statements
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.allocation.rules.assignments import ExecutionEnd
-from deployments.lifecycle.allocation.services.reports import record_allocation_end
 from deployments.models import Allocation, AllocationSample, Charge, Contract, Statement
 from node.models import Node, Peer
 from node.peers.services.peers import upsert_peer

@@ -2,14 +2,14 @@
 
 from django.conf import settings
 
-from deployments.lifecycle.chain.selectors import list_due_waiters
-from deployments.operations.chain_release import advance_waiting_work
+from deployments.chains.release import advance_waiting_work
+from deployments.chains.selectors import list_due_waiters
 from tests.support.bundles import store_bundle
 from tests.support.deployments import factories
 from tests.support.deployments.scene import make_service
-from workers.storage.files.store import BundleStore
-from workers.storage.results.chained import bundle_results
-from workers.storage.results.updated_upload import apply_results_to_upload
+from workers.results.chained import bundle_results
+from workers.results.updated_upload import apply_results_to_upload
+from workers.uploads.store import BundleStore
 
 PREPARE = factories.make_ensemble({"job": make_service(more={"results": ["/out"]}) | {"type": "task"}})
 RESULTS = {"Name": "prepare", "Results": "/in"}

@@ -10,18 +10,18 @@ from typing import Any
 from django.utils import timezone
 
 from capabilities.models import Identity
+from deployments.allocations.services.uptime import mark_allocations_up
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.allocation.services.uptime import mark_allocations_up
-from deployments.lifecycle.content.services import ChangeTriggers, RevisedEnsemble, assign_revisions
-from deployments.lifecycle.version.selectors import load_version_allocations
+from deployments.ensemble.model import Ensemble
 from deployments.models import Allocation, Deployment
-from deployments.operations.change.services import apply_version_change, build_version_change
 from deployments.rules.versions import build_desired_allocations
-from deployments.spec.ensemble.model import Ensemble
-from deployments.storage.files.services import get_upload_store
-from deployments.storage.secret.issued_values import issue_instance_secrets
-from deployments.storage.secret.services import store_secret
+from deployments.secrets.issued_values import issue_instance_secrets
+from deployments.secrets.services import store_secret
 from deployments.submission.submitted_file import apply_site_defaults, parse_submitted_file
+from deployments.updates.services import apply_version_change, build_version_change
+from deployments.uploads.services import get_upload_store
+from deployments.versions.changes import ChangeTriggers, RevisedEnsemble, assign_revisions
+from deployments.versions.selectors import load_version_allocations
 from node.models import Node
 from tests.support.deployments import factories
 from tests.support.reports import report_prepared
@@ -49,14 +49,14 @@ import sys
 from pathlib import Path
 
 if __name__ == "__main__":
-    from dmsweb.cli.deployment.translate import converted
+    from dmsweb.cli.compose.translate import converted
     from dmsweb.cli.files.luggage import Luggage as Uploads
     from dmsweb.cli.files.scan import scan
     keyword = "luggage"
 else:
-    from dmsweb.client.files.compose import translate_compose_files as converted
-    from dmsweb.client.files.scan import scan_into_bundle as scan
-    from dmsweb.client.files.uploads import Uploads
+    from dmsweb.client.uploads.compose import translate_compose_files as converted
+    from dmsweb.client.uploads.scan import scan_into_bundle as scan
+    from dmsweb.client.uploads.uploads import Uploads
     keyword = "uploads"
 
 def pack(folder, keep):

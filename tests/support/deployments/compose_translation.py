@@ -4,7 +4,7 @@ import hashlib
 import posixpath
 from typing import Any, ClassVar
 
-from deployments.spec.translate.notes import Translation
+from deployments.compose.notes import Translation
 
 # A usual value of each member. Where the page says `differs`, it is one that makes a difference.
 SERVICE = {

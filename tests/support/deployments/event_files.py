@@ -5,7 +5,7 @@ from collections.abc import Iterable
 
 import google_crc32c
 
-from deployments.monitoring.curves.rules.events import Event
+from deployments.metrics.rules.events import Event
 
 
 def frame_record(data: bytes) -> bytes:

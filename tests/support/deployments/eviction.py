@@ -3,8 +3,8 @@
 from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.nodes.services.notice import sync_eviction_notices
-from deployments.remote.lending.services import pause_lending
+from deployments.lending.services import pause_lending
+from deployments.machines.notice import sync_eviction_notices
 
 
 def sweep(node):

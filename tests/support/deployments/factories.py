@@ -11,10 +11,10 @@ from capabilities.key import custody
 from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
-from deployments.lifecycle.allocation.rules.assignments import ExecutionEnd
-from deployments.lifecycle.allocation.services.reports import record_allocation_end
+from deployments.allocations.rules.assignments import ExecutionEnd
+from deployments.allocations.services.reports import record_allocation_end
+from deployments.ensemble.model import Ensemble
 from deployments.models import Allocation, Deployment
-from deployments.spec.ensemble.model import Ensemble
 from deployments.submission.services import submit_deployment
 from deployments.submission.submitted_file import parse_submitted_file
 from node.models import Node, Onboarding

@@ -9,10 +9,12 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
+from deployments.bids.rules.request import RequestedEnsemble
 from deployments.engine import provider
 from deployments.engine.advance import deployment_advance
+from deployments.ensemble.document import serialize_ensemble
+from deployments.ensemble.parts import extract_ensemble_part
 from deployments.models import Allocation, Deployment, Job
-from deployments.placement.bids.rules.request import RequestedEnsemble
 from deployments.remote.messages import (
     PartRequest,
     WantedInstance,
@@ -22,8 +24,6 @@ from deployments.remote.services.received_requests import respond_to_bid_request
 from deployments.remote.services.reports import respond_with_job_report
 from deployments.rules.states import Desired
 from deployments.rules.versions import extract_allocations
-from deployments.spec.ensemble.document import serialize_ensemble
-from deployments.spec.ensemble.parts import extract_ensemble_part
 from node.models import Node
 from tests.support.deployments import factories
 

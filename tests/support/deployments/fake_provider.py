@@ -15,20 +15,20 @@ from capabilities.models import Anchor
 from capabilities.rules import gojson
 from capabilities.rules.refusal import Refusal
 from capabilities.selectors import CONTEXT
+from deployments.bids.rules.signed import BidTerms, sign_bid, sign_refusal
+from deployments.bids.services import rounds
 from deployments.engine import sweeps
 from deployments.engine.advance import deployment_advance
 from deployments.models import AcceptedSite, BidRequest, Deployment, Part
-from deployments.placement.bids.rules.signed import BidTerms, sign_bid, sign_refusal
-from deployments.placement.bids.services import rounds
 from deployments.remote.messages import JobState
 from deployments.remote.services.provider_messages import receive_job_report
 from deployments.rules import states
 from node.actors.rules.envelope import Envelope
-from node.capability.rules.location import Coordinates
 from node.models import Node, Onboarding, Peer
 from node.peers.rules.delivery import Unreachable
 from node.peers.services.peers import upsert_peer
 from node.peers.services.remote_nodes import upsert_remote_node
+from node.profile.rules.location import Coordinates
 from tests.support.deployments import factories
 from tests.support.node.fake_site import FakeSite
 from tests.support.node.messaging import LocalSite

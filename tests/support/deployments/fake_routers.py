@@ -7,11 +7,11 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 
-from deployments.access.subnet.rules.shares import list_share_addresses
-from deployments.access.subnet.rules.wire import Endpoint, Holding, Link, Name, NetworkPlan, Report, Way
-from deployments.access.subnet.services import record_router_report
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment, Router
+from deployments.networks.rules.shares import list_share_addresses
+from deployments.networks.rules.wire import Endpoint, Holding, Link, Name, NetworkPlan, Report, Way
+from deployments.networks.services import record_router_report
 from node.models import Node
 from tests.support.deployments.updates import make_service, run_worker_step
 

@@ -6,8 +6,8 @@ from typing import Any
 from django.utils import timezone
 
 from capabilities.models import Identity
+from deployments.bids.rules.request import RequestedEnsemble
 from deployments.models import Bid, Deployment
-from deployments.placement.bids.rules.request import RequestedEnsemble
 from deployments.remote.services.received_requests import respond_to_bid_request
 from node.models import Peer
 from tests.support.deployments import factories

@@ -8,10 +8,10 @@ from typing import Any
 from django.test import Client
 from django.utils import timezone
 
-from deployments.lifecycle.version.selectors import load_version_ensemble
+from deployments.hooks.redeploy import list_due_hooks, process_hook_calls
 from deployments.models import HookCall
-from deployments.operations.hook.redeploy import list_due_hooks, process_hook_calls
-from deployments.storage.files.services import get_upload_store
+from deployments.uploads.services import get_upload_store
+from deployments.versions.selectors import load_version_ensemble
 from tests.support.deployments.scene import Scene, make_service, make_shop_ensemble
 from tests.support.git_server import run_git
 

@@ -5,8 +5,8 @@ from datetime import timedelta
 from django.utils import timezone
 
 from deployments.models import Deployment
-from deployments.operations.sleep.services import refresh_and_list_idle, sleep_if_due
-from deployments.rules.sleep import InstanceActivity
+from deployments.sleep.rules import InstanceActivity
+from deployments.sleep.services import refresh_and_list_idle, sleep_if_due
 from tests.support.deployments.updates import run_until_settled
 
 QUIET = InstanceActivity(0.5)

@@ -7,7 +7,7 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.nodes.services.loss import record_lost_nodes
+from deployments.machines.loss import record_lost_nodes
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from node.models import Node

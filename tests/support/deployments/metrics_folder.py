@@ -4,12 +4,12 @@ import os
 from pathlib import Path
 
 from capabilities.rules.refusal import Refusal
+from deployments.metrics.rules.facts import JobMetrics
+from deployments.metrics.services import load_job_metrics
 from deployments.models import Allocation
-from deployments.monitoring.curves.rules.facts import JobMetrics
-from deployments.monitoring.curves.services import load_job_metrics
-from deployments.monitoring.results.listing import PathInfo, ResultsListing, list_result_files
-from workers.storage.browse.finder import find_tree_files
-from workers.storage.browse.tree import FOLDER, Tree
+from deployments.results.listing import PathInfo, ResultsListing, list_result_files
+from workers.browse.finder import find_tree_files
+from workers.browse.tree import FOLDER, Tree
 
 
 class MetricsFolder:

@@ -8,7 +8,7 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.nodes.services.loss import record_lost_nodes
+from deployments.machines.loss import record_lost_nodes
 from deployments.models import Deployment
 from deployments.rules import states
 from node.actors.invocation import invoke

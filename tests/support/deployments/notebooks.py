@@ -2,7 +2,7 @@
 
 import pytest
 
-from deployments.operations.sleep.services import wake_sleeping_deployment
+from deployments.sleep.services import wake_sleeping_deployment
 from node.actors.invocation import invoke
 from node.outside import OUTSIDE
 from tests.support.deployments import factories

@@ -8,14 +8,14 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
+from deployments.allocations.rules.assignments import ExecutionEnd
+from deployments.allocations.services.lifecycle import select_allocation_relations
+from deployments.allocations.services.reports import record_allocation_end
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.allocation.rules.assignments import ExecutionEnd
-from deployments.lifecycle.allocation.services.lifecycle import select_allocation_relations
-from deployments.lifecycle.allocation.services.reports import record_allocation_end
-from deployments.lifecycle.notice.events import list_events_to_notify, notify_of_timeline_event
 from deployments.models import Deployment, DeploymentEvent
+from deployments.notices.events import list_events_to_notify, notify_of_timeline_event
 from deployments.rules.failures import Cause
-from node.notice.models import Notice
+from node.notices.models import Notice
 from tests.support.deployments import factories, updates
 from tests.support.node.messaging import LocalSite
 

@@ -4,9 +4,9 @@ import hashlib
 
 from django.utils import timezone
 
-from deployments.lifecycle.version.selectors import load_version_ensemble
+from deployments.datasets.services import withdraw_dataset_versions
 from deployments.models import Dataset, VmImage
-from deployments.storage.dataset.services import withdraw_dataset_versions
+from deployments.versions.selectors import load_version_ensemble
 from tests.support.deployments import factories
 from tests.support.deployments.scene import make_service
 

@@ -7,8 +7,8 @@ from typing import Any
 from django.utils import timezone
 
 from deployments.models import Deployment, Schedule, ScheduleRun
-from deployments.operations.schedule.clock import advance_schedule
 from deployments.rules.states import UNFINISHED
+from deployments.schedules.clock import advance_schedule
 from tests.support.deployments import factories
 from tests.support.deployments.scene import Scene, make_service
 

@@ -8,9 +8,9 @@ from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance, lock_deployment
 from deployments.engine.update.changes import start_version_change
-from deployments.lifecycle.version.services import compute_next_version_number, create_version
 from deployments.models import Allocation, Deployment
 from deployments.rules.states import ALLOCATION_TERMINAL, UNWANTED
+from deployments.versions.services import compute_next_version_number, create_version
 from tests.support.deployments import factories
 from tests.support.reports import get_due_instance, report_prepared
 

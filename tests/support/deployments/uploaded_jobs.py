@@ -8,10 +8,10 @@ from tempfile import mkdtemp
 from typing import Any
 
 from deployments.engine.advance import deployment_advance
+from deployments.ensemble.workload.python import PythonEnvironment
+from deployments.formats.code_files import EarlierResultPaths
 from deployments.models import Allocation
-from deployments.spec.ensemble.workload.python import PythonEnvironment
-from deployments.spec.formats.code_files import EarlierResultPaths
-from deployments.storage.files.services import get_upload_store
+from deployments.uploads.services import get_upload_store
 from dmsweb.client.single_task import SingleTask, render_ensemble
 from tests.support.deployments import factories
 from tests.support.deployments.scene import Scene

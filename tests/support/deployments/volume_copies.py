@@ -14,18 +14,18 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import ensure_user_identity
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Transfer
-from deployments.storage.transfer import progress
+from deployments.transfers import progress
 from dmsweb.accounts.services import create_user
 from node.actors.invocation import invoke
 from node.models import Node, Volume
 from node.outside import OUTSIDE
-from node.volume.services import record_volume_mount, record_volume_size
+from node.volumes.services import record_volume_mount, record_volume_size
 from tests.support.deployments import factories
 from tests.support.trees import MIB
-from workers.storage.files.removal import remove_folder
-from workers.storage.transfer.services import drive_transfer
-from workers.storage.volume.folders import get_owner_folder, prepare_named_volume
-from workers.storage.volume.services import VolumeMeter, purge_deleted_volume
+from workers.transfers.services import drive_transfer
+from workers.uploads.removal import remove_folder
+from workers.volumes.folders import get_owner_folder, prepare_named_volume
+from workers.volumes.services import VolumeMeter, purge_deleted_volume
 
 
 @dataclass

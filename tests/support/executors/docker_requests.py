@@ -3,8 +3,8 @@
 from pathlib import Path
 from typing import Any
 
-from deployments.spec.ensemble.workload.model import Workload
-from workers.executors.docker.rules import container
+from deployments.ensemble.workload.model import Workload
+from workers.docker.rules import container
 from workers.executors.order import ExecutionRequest
 
 AROUND = container.HostSettings(

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from deployments.spec.ensemble.model import HealthcheckSpec
+from deployments.ensemble.model import HealthcheckSpec
 from tests.integration.docker_rig import Rig
 from workers.runner.health.checks import HealthCheckResult, HealthCheckTarget, run_health_check
 

@@ -15,9 +15,9 @@ from docker.models.containers import Container
 
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
-from deployments.operations.change.services import apply_version_change, build_version_change
 from deployments.rules import states
-from node.machine.rules.ports import OWN_SITE
+from deployments.updates.services import apply_version_change, build_version_change
+from node.machines.rules.ports import OWN_SITE
 from tests.support import versions
 from tests.support.deployments import factories
 from tests.support.executors.stepped_site import SteppedSite, get_allocation, make_container

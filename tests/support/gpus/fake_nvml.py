@@ -5,7 +5,7 @@ from typing import Any
 
 import pynvml
 
-from node.machine.rules.gpus import Gpu
+from node.machines.rules.gpus import Gpu
 
 GIB = 1 << 30
 HELD = Gpu(index=0, vendor="NVIDIA", model="NVIDIA A10", uuid="GPU-0", vram_bytes=8 * GIB)

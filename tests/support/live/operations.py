@@ -10,9 +10,9 @@ from typing import Any
 import docker
 import httpx
 
+from deployments.formats.bundle import DATASETS_VOLUME, FILES_VOLUME
 from deployments.rules.states import TERMINAL
-from deployments.spec.formats.bundle import DATASETS_VOLUME, FILES_VOLUME
-from node.machine.rules.ledger import STORED
+from node.machines.rules.ledger import STORED
 from tests.support.services import wait_for
 from tests.support.site import Site
 

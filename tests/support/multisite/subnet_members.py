@@ -6,7 +6,10 @@ from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 from typing import Any
 
-from deployments.access.subnet.rules.wire import (
+from deployments.ensemble.workload.model import Workload
+from deployments.ensemble.workload.networks import Network
+from deployments.networks.rules.names import InstanceNames
+from deployments.networks.rules.wire import (
     AddressShare,
     NetworkMember,
     NetworkPlan,
@@ -14,15 +17,12 @@ from deployments.access.subnet.rules.wire import (
     Segment,
     Way,
 )
-from deployments.lifecycle.allocation.rules.names import InstanceNames
-from deployments.spec.ensemble.workload.model import Workload
-from deployments.spec.ensemble.workload.networks import Network
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support.engine_machines import Machine
+from workers.docker.engine import Engine
+from workers.docker.executor import DockerExecutor
+from workers.docker.rules.container import format_container_name
 from workers.executors.base import NetworkMembership
-from workers.executors.docker.engine import Engine
-from workers.executors.docker.executor import DockerExecutor
-from workers.executors.docker.rules.container import format_container_name
 
 SUBNET = IPv4Network("10.217.4.0/22")
 SERVE = "mkdir /tmp/www; echo $0 > /tmp/www/index.html; exec httpd -f -p 8080 -h /tmp/www"

@@ -6,7 +6,7 @@ import pytest
 from django.utils import timezone
 
 from capabilities.services import ensure_peer_identity
-from deployments.placement.bids.rules.request import RequestedEnsemble
+from deployments.bids.rules.request import RequestedEnsemble
 from deployments.remote.services.received_requests import respond_to_bid_request
 from node.models import Node, Onboarding, Peer
 from node.outside import OUTSIDE

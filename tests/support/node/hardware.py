@@ -3,9 +3,9 @@
 from typing import Any
 
 from capabilities.models import Identity
-from node.machine.rules.gpus import Gpu
-from node.machine.rules.hardware import GpuUse, HardwareFacts, MachineUsage
-from node.machine.rules.resources import CpuTraits
+from node.machines.rules.gpus import Gpu
+from node.machines.rules.hardware import GpuUse, HardwareFacts, MachineUsage
+from node.machines.rules.resources import CpuTraits
 from node.models import Node, Onboarding
 
 GIB = 1 << 30

@@ -8,11 +8,11 @@ from django.utils import timezone
 
 from node.actors.invocation import invoke
 from node.models import Delivery
-from node.notice.deliveries import deliver_next_notice, list_due_channel_ids, route_new_notices
-from node.notice.rules.kinds import Kind
-from node.notice.services import notify_person
+from node.notices.deliveries import deliver_next_notice, list_due_channel_ids, route_new_notices
+from node.notices.rules.kinds import Kind
+from node.notices.services import notify_person
 from tests.support.web.people import People
-from workers.notice.senders import send_to_channel
+from workers.notices.senders import send_to_channel
 
 
 def ask(people: People, name: str, path: str, **members: Any) -> dict[str, Any]:

@@ -8,7 +8,7 @@ import pytest
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
-from deployments.access.logs.cursor import SECOND_NS, Cursor, pack_log_pieces
+from deployments.logs.rules.cursor import SECOND_NS, Cursor, pack_log_pieces
 from deployments.models import Allocation, Deployment, Part
 from deployments.rules import states
 from node.actors.rules.envelope import Envelope
@@ -19,7 +19,7 @@ from tests.support.deployments import factories
 from tests.support.node.fake_site import FakeSite, make_reachable
 from tests.support.node.messaging import LocalSite, create_local_site
 from tests.support.rows import create_instance_row
-from workers.streams.log import storage
+from workers.logs import storage
 
 BEGIN_NS = 1_700_000_000 * SECOND_NS
 LINES = [(BEGIN_NS + index * SECOND_NS, 1 + index % 2, b"line %d\n" % index) for index in range(10)]

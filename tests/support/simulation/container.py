@@ -11,7 +11,7 @@ from pathlib import Path, PurePosixPath
 
 from django.utils import timezone
 
-from deployments.access.logs.text import LogPiece
+from deployments.logs.rules.text import LogPiece
 from tests.support.simulation.scheduler import Process, Scheduler
 from workers.executors.base import Cause, Execution, ExecutionState
 from workers.executors.order import VOLUME_SEED_PATH, ArchiveFactory, ContainerView, ExecutionRequest

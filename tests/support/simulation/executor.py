@@ -9,8 +9,8 @@ from io import BytesIO
 from pathlib import PurePosixPath
 from queue import Queue
 
-from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import STREAM_NUMBERS, LogPiece
+from deployments.logs.rules.query import LogQuery
+from deployments.logs.rules.text import STREAM_NUMBERS, LogPiece
 from tests.support.simulation.container import KILLED, Container
 from tests.support.simulation.engine import Engine
 from workers.executors.base import (

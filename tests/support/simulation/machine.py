@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any, Self
 from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from dmsweb.home import Home
-from node.machine.rules.gpus import Gpu
-from node.machine.rules.hardware import GpuUse
+from node.machines.rules.gpus import Gpu
+from node.machines.rules.hardware import GpuUse
 from node.wake import format_node_queue
 from node.workers.rules import HOST_VARIABLE
 from node.workers.stopping import signal_worker_stop

@@ -17,7 +17,7 @@ from capabilities import selectors as capability_selectors
 from capabilities.config.numbers import NUMBERS
 from capabilities.key import custody
 from capabilities.key.rules.keys import PrivateKey
-from deployments.access.worker_interfaces import WORKER_INTERFACES
+from deployments.worker_interfaces import WORKER_INTERFACES
 from dmsweb.home import Home
 from node import selectors as node_selectors
 from node import wake
@@ -37,9 +37,9 @@ from workers.runner import free_disk, full_disk, start_actions, sync
 from workers.runner.health.runner import HEALTH_WAKEUP
 from workers.runtime.fencing import FENCE, Fence
 from workers.runtime.pool import POOL, LanePool
-from workers.storage.files import cleanup
-from workers.storage.volume.services import VOLUME_METER
 from workers.tasks import monitor, stats
+from workers.uploads import cleanup
+from workers.volumes.services import VOLUME_METER
 
 # An object, the name of its attribute, and a value for it.
 type Variable = tuple[object, str, object]

@@ -13,7 +13,7 @@ from dmsweb.accounts.models import User
 from dmsweb.accounts.services import create_user
 from dmsweb.setup.steps import create_node_row
 from node.actors import invocation
-from node.machine.services import hardware
+from node.machines.services import hardware
 from node.models import Node
 from node.peers.rules.invitations import POOL
 from tests.support.simulation.broker import Broker

@@ -16,8 +16,8 @@ from typing import Any
 from unittest.mock import patch
 
 from capabilities.key.rules.keys import PrivateKey
-from deployments.lifecycle.version.selectors import load_version_allocations, load_version_ensemble
 from deployments.models import DeploymentEvent
+from deployments.versions.selectors import load_version_allocations, load_version_ensemble
 from dmsweb.celery import app
 from tests.support.home import HOME
 from tests.support.simulation.broker import USUAL_SWEEPS

@@ -7,7 +7,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from workers.storage.files.web import ALLOWED_VARIABLE
+from workers.uploads.web import ALLOWED_VARIABLE
 
 CONTENT = bytes(range(256)) * 8_000
 CHECKSUM = f"sha256:{hashlib.sha256(CONTENT).hexdigest()}"

@@ -5,8 +5,8 @@ import tarfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from dmsweb.client.files.scan import scan_into_bundle
-from workers.storage.files.store import BundleStore
+from dmsweb.client.uploads.scan import scan_into_bundle
+from workers.uploads.store import BundleStore
 
 
 def upload_folder(store: BundleStore, path: Path) -> str:

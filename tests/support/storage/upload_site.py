@@ -10,11 +10,11 @@ import pytest
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.bundle import decode_chunk_frames
-from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
+from deployments.formats.bundle import decode_chunk_frames
+from deployments.formats.entries import BUNDLE_CHUNK_BYTES
 from dmsweb.cli.common.output import Output
 from dmsweb.home import Home
-from workers.storage.files.store import BundleStore
+from workers.uploads.store import BundleStore
 
 
 class Played:

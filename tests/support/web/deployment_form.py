@@ -2,9 +2,9 @@
 
 from typing import Any
 
+from deployments.ensemble.parse import parse_ensemble
 from deployments.models import Deployment
 from deployments.pages.form.draft import find_site_template
-from deployments.spec.ensemble.parse import parse_ensemble
 
 NEW, SUMMARY = "/deployments/new/", "/deployments/new/summary/"
 

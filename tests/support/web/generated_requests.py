@@ -18,8 +18,8 @@ from django.utils import timezone
 from capabilities.models import AuditEntry, Token
 from capabilities.rules.refusal import Refusal
 from deployments import models as work
-from deployments.access import worker_interfaces as work_outside
-from deployments.access.browse import services as browsing
+from deployments import worker_interfaces as work_outside
+from deployments.browse import services as browsing
 from deployments.engine.advance import deployment_advance
 from dmsweb.accounts.token.services import create_api_token
 from node import models as machine
@@ -27,12 +27,12 @@ from node import outside as node_outside
 from node.actors.invocation import invoke
 from node.logger import services as logging_settings
 from node.peers.rules.delivery import Unreachable
-from node.volume.services import record_volume_mount
+from node.volumes.services import record_volume_mount
 from tests.support.deployments import factories
 from tests.support.node.hardware import FixedProbe
 from tests.support.node.messaging import Sender
 from tests.support.web.people import People
-from workers.storage.files.store import BundleStore
+from workers.uploads.store import BundleStore
 
 
 class Nobody:

@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING
 from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
-from deployments.placement.plan.services import plan_placement
+from deployments.placement.plan import plan_placement
 from deployments.submission.submitted_file import parse_submitted_file
 from node.actors.registry import REGISTRY, Call
-from node.machine.services import hardware
+from node.machines.services import hardware
 from node.models import Node
 from tests.support.deployments import factories
 from tests.support.gpus.simulation import Simulation

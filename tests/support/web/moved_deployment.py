@@ -8,7 +8,7 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat, record_lost_nodes
+from deployments.machines.loss import handle_node_heartbeat, record_lost_nodes
 from deployments.models import Allocation, AllocationSample, Deployment
 from node.actors.invocation import invoke
 from node.models import Node, Onboarding

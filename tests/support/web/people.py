@@ -14,7 +14,7 @@ from capabilities.services import ensure_user_identity
 from deployments.models import Deployment
 from dmsweb.accounts.models import User
 from dmsweb.accounts.services import create_user
-from node.machine.rules.hardware import HardwareFacts
+from node.machines.rules.hardware import HardwareFacts
 from node.models import Node
 from tests.support.cached_rows import load_cached_rows
 from tests.support.deployments.factories import (

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 import uvicorn
 
-from deployments.access.worker_interfaces import WORKER_INTERFACES
+from deployments.worker_interfaces import WORKER_INTERFACES
+from dmsweb.addresses import gate, http, middleware
 from dmsweb.asgi import application
-from dmsweb.proxy import gate, http, middleware
 from node.outside import OUTSIDE as OF_THE_NODE
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"

@@ -10,9 +10,9 @@ from typing import Any
 import httpx
 from asgiref.sync import sync_to_async
 
-from deployments.access.worker_interfaces import OpenFailedError
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation
+from deployments.worker_interfaces import OpenFailedError
 from node.actors.invocation import invoke
 from tests.support.deployments import factories
 from tests.support.deployments.updates import make_service_ensemble, run_until_settled, run_worker_step

@@ -8,7 +8,7 @@ from django.test import Client
 from django.utils import timezone
 
 from capabilities.models import AuditEntry
-from deployments.access.open.visits import ensure_web_address
+from deployments.addresses.visits import ensure_web_address
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Bid, BidRequest, DeploymentEvent, Schedule, Transfer
 from dmsweb.accounts.models import User
@@ -16,7 +16,7 @@ from dmsweb.accounts.services import set_user_active
 from dmsweb.accounts.token.services import create_api_token
 from node.actors import invocation
 from node.models import Image
-from node.volume.services import record_volume_mount
+from node.volumes.services import record_volume_mount
 from tests.support.deployments import factories
 from tests.support.web.access_matrix import AccessScene, roll_back_changes
 

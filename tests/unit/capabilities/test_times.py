@@ -12,11 +12,11 @@ from hypothesis import strategies as st
 from capabilities.rules import times
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.units import InvalidQuantityError, parse_duration_ns
-from deployments.access.logs.query import parse_log_query
-from deployments.placement.quota.rules import KINDS
+from deployments.logs.rules.query import parse_log_query
+from deployments.quotas.rules import KINDS
 from dmsweb.api.lists import TimeField
 from dmsweb.cli.common.options import Seconds
-from dmsweb.cli.rights.cap_give import _parse_expiry_ns
+from dmsweb.cli.permissions.cap_give import _parse_expiry_ns
 
 NOW = datetime(2026, 12, 20, 10, tzinfo=UTC)
 ZONES = st.integers(-14 * 4, 14 * 4).map(lambda quarters: timezone(timedelta(minutes=15 * quarters)))

@@ -7,10 +7,9 @@ import pytest
 
 from capabilities.models import AuditEntry
 from capabilities.rules.refusal import Refusal
-from deployments import behaviors
-from deployments.access import worker_interfaces
-from deployments.access.logs.query import LogQuery
+from deployments import behaviors, worker_interfaces
 from deployments.engine.advance import deployment_advance
+from deployments.logs.rules.query import LogQuery
 from deployments.models import Deployment
 from deployments.rules import states
 from tests.support.deployments import factories

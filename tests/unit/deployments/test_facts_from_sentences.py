@@ -10,10 +10,10 @@ from django.db import connection
 from capabilities.rules.refusal import Oversize, OversizeScope
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Array, Deployment, DeploymentEvent
+from deployments.queue.statements import build_queue_reason
+from deployments.results.rules.descriptions import Omission, OmissionKind
+from deployments.results.versions import load_recorded_results
 from deployments.rules.reasons import fill_reason_fields, read_oversize
-from deployments.spec.formats.results import Omission, OmissionKind
-from deployments.statements.queue import build_queue_reason
-from deployments.storage.results.versions import load_recorded_results
 from tests.support.deployments.factories import (
     make_allocation,
     make_ensemble,

@@ -12,8 +12,8 @@ from django.utils import timezone
 from capabilities import selectors
 from capabilities.models import Anchor
 from capabilities.services import ensure_peer_identity
+from deployments.bids.services.rounds import REQUEST
 from deployments.models import UsageHour
-from deployments.placement.bids.services.rounds import REQUEST
 from dmsweb.setup.upgraded import SIGNS
 from node.peers.rules.invitations import TOPICS
 from node.peers.rules.membership import MEMBER_CAPABILITIES

@@ -10,13 +10,13 @@ from django.utils import timezone
 
 from capabilities.models import Organisation, Team, TeamMembership
 from capabilities.rules.refusal import Refusal
+from deployments.arrays.feeder import advance_array
+from deployments.arrays.pages.rerun import build_rerun_request
 from deployments.models import Allocation, Array, Deployment, Schedule, ScheduleRun, Secret, Version, Wait
-from deployments.needs.secret_users import list_secret_consumers
-from deployments.operations.array.feeder import advance_array
-from deployments.pages.arrays.rerun import build_rerun_request
 from deployments.rules.references import NameOwners
-from deployments.storage.secret.issued_values import issue_instance_secrets
-from deployments.storage.secret.services import store_secret
+from deployments.secrets.issued_values import issue_instance_secrets
+from deployments.secrets.services import store_secret
+from deployments.secrets.users import list_secret_consumers
 from dmsweb.accounts.roles import get_role
 from tests.support.deployments import factories
 from tests.support.deployments.chains import PREPARE, RESULTS, advance_chain, submit_after

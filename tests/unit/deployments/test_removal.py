@@ -13,12 +13,12 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, AllocationTombstone, Deployment, DeploymentEvent, Job, Part
-from deployments.operations.cleanup.removal import purge_deleted_deployments
+from deployments.removal.services import purge_deleted_deployments
 from deployments.selectors import tombstones_visible_to, visible_to
 from tests.support.deployments import factories
 from tests.support.deployments.behaviors import BehaviorSite, site
-from workers.streams.log.retention import RetainedOutput, enforce_log_retention, select_outputs_to_remove
-from workers.streams.log.storage import RESULTS_ARCHIVE, get_logs_root
+from workers.logs.retention import RetainedOutput, enforce_log_retention, select_outputs_to_remove
+from workers.logs.storage import RESULTS_ARCHIVE, get_logs_root
 
 __all__ = ["site"]
 pytestmark = [pytest.mark.ci, pytest.mark.django_db]

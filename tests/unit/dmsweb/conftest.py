@@ -13,8 +13,8 @@ from django.conf import settings
 from capabilities.audit import recorder
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from deployments.access.exec import services as execs
-from deployments.access.worker_interfaces import WORKER_INTERFACES
+from deployments.exec import services as execs
+from deployments.worker_interfaces import WORKER_INTERFACES
 from dmsweb.cli.main import run
 from dmsweb.sockets import terminal as door_of_sockets
 from node.models import Onboarding

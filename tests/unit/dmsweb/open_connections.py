@@ -10,13 +10,13 @@ from typing import Any
 from websockets.asyncio.server import ServerConnection, serve
 
 from deployments.models import ResultsVersion
-from deployments.storage.results.reader import ResultsReader
+from deployments.results.reader import ResultsReader
 from dmsweb.asgi import application
 from tests.support.archives import make_archive
 from tests.support.results import build_version
 from tests.support.web.exec_socket import FakeTerminal
 from tests.support.web.socket_client import PATIENCE_S
-from workers.storage.results.store import ResultsStore
+from workers.results.store import ResultsStore
 
 HTTP_PORT, SOCKET_PORT = 80, 81
 Headers = dict[str, str]

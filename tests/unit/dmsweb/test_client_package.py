@@ -24,15 +24,15 @@ from tests.support.require import ROOT
 pytestmark = pytest.mark.ci
 # These import the server only for annotations, or in functions that open the database of a site on this machine.
 MAY_IMPORT_SERVER_LAZILY = {
-    "deployments.access.worker_interfaces",
+    "deployments.worker_interfaces",
     "dmsweb.cli.accounts.user",
     "dmsweb.cli.common.impact",
-    "dmsweb.cli.launch.backup",
-    "dmsweb.cli.launch.backups",
-    "dmsweb.cli.rights.audit",
-    "dmsweb.cli.rights.cap",
-    "dmsweb.cli.rights.cap_ask",
-    "dmsweb.cli.rights.cap_give",
+    "dmsweb.cli.backups.archive",
+    "dmsweb.cli.backups.repository",
+    "dmsweb.cli.permissions.audit",
+    "dmsweb.cli.permissions.cap",
+    "dmsweb.cli.permissions.cap_ask",
+    "dmsweb.cli.permissions.cap_give",
 }
 RUN_COMMAND = "from dmsweb.__main__ import main; main()"
 IMPORT_EVERYTHING = """
@@ -105,7 +105,7 @@ def test_sync_keeps_the_working_directory_on_simulated_macos(site_packages, tmp_
     (tmp_path / "data").mkdir()
     (tmp_path / "data" / "file").write_text("content")
     code = """import sitecustomize, os
-from dmsweb._bundled.workers.storage.transfer.listing import open_regular_file
+from dmsweb._bundled.workers.transfers.listing import open_regular_file
 with open_regular_file(os.open("data", os.O_RDONLY), b"file") as handle:
     print(os.read(handle, 99).decode(), os.getcwd())"""
     assert run_python(site_packages, tmp_path, code).stdout == f"content {tmp_path}\n"
@@ -113,7 +113,7 @@ with open_regular_file(os.open("data", os.O_RDONLY), b"file") as handle:
 
 def test_client_loads_every_statement_of_a_timeline_without_slow_libraries(site_packages, tmp_path):
     code = """import sys
-from dmsweb.cli.deployment.timeline import describe_received_job_events
+from dmsweb.cli.deployments.timeline import describe_received_job_events
 describe_received_job_events([])
 print(*sys.modules)"""
     result = run_python(site_packages, tmp_path, code)

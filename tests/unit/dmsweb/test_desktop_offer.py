@@ -5,13 +5,13 @@ from types import SimpleNamespace
 import click
 import pytest
 
-from deployments.remote.lending.views import build_lending_banner
+from deployments.lending.views import build_lending_banner
 from dmsweb import home
-from dmsweb.cli.node import machine as machine_commands
+from dmsweb.cli.machines import machine as machine_commands
 from node.firewall.rules.egress import FirewallVerification
 from node.firewall.services import record_firewall_verification
-from node.machine.forms import OnboardForm
-from node.machine.rules.desktop import AUTOSTART_NOTE, WSL_GAME_NOTE
+from node.machines.forms import OnboardForm
+from node.machines.rules.desktop import AUTOSTART_NOTE, WSL_GAME_NOTE
 from tests.support.gpus.machines import GAMING_PC, MACHINES
 from workers.probes.screen import has_screen
 

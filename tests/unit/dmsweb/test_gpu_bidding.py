@@ -6,8 +6,8 @@ import pytest
 
 from deployments.rules.failures import Cause
 from deployments.rules.pins import dump_pins
-from deployments.spec.python.pins import Pins
-from deployments.storage.files.services import get_upload_store
+from deployments.scripts.pins import Pins
+from deployments.uploads.services import get_upload_store
 from tests.support.deployments import factories
 from tests.support.folders import write_files
 from tests.support.gpus.machines import GAMING_PC, MACHINES

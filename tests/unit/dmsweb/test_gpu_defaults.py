@@ -2,16 +2,16 @@
 
 import pytest
 
+from deployments.app_templates.rules import extract_template_values, render_template
+from deployments.bids.rules.signed import BidTerms, GpuKind
 from deployments.models import Deployment
 from deployments.pages.form import rules
 from deployments.pages.form.cards import list_card_tiles
 from deployments.pages.form.draft import load_site_templates, start_draft
-from deployments.placement.bids.rules.signed import BidTerms, GpuKind
-from deployments.placement.services.choice import PricedBid
-from deployments.spec.template.rules import extract_template_values, render_template
-from node.capability.rules.money import Rates
-from node.machine.forms import OnboardForm
+from deployments.placement.choice import PricedBid
+from node.machines.forms import OnboardForm
 from node.models import Node
+from node.profile.rules.money import Rates
 from tests.support.gpus.machines import DESKTOP, GAME, GAMING_PC, MACHINES
 from tests.support.web.gpu_pc import GIB, list_cards, make_job
 

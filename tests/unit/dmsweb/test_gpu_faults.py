@@ -6,14 +6,14 @@ import pytest
 from django.conf import settings
 from django.utils import timezone
 
+from deployments.allocations.rules.assignments import ExecutionEnd
 from deployments.engine.desired_state import start_ended_deployment
-from deployments.lifecycle.allocation.rules.assignments import ExecutionEnd
 from deployments.rules.failures import Cause
 from deployments.services.stop import request_deployment_stop
 from deployments.statements.requests import StopRequested
-from node.machine.services.gpus import clear_gpu_fault, record_gpu_fault
-from node.machine.services.hardware import require_machine_usage
-from node.notice.models import Notice
+from node.machines.services.gpus import clear_gpu_fault, record_gpu_fault
+from node.machines.services.hardware import require_machine_usage
+from node.notices.models import Notice
 from node.statements.resources import GpuRecovered
 from tests.support.deployments import factories
 from tests.support.gpus.machines import GAMING_PC, MACHINES, RTX_4090, Machine

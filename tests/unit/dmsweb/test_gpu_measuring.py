@@ -7,8 +7,8 @@ from dataclasses import replace
 import pynvml
 import pytest
 
-from node.machine.rules.gpu_state import GpuStatus, find_gpu_states
-from node.machine.rules.gpus import Gpu
+from node.machines.rules.gpu_state import GpuStatus, find_gpu_states
+from node.machines.rules.gpus import Gpu
 from tests.support.gpus.machines import DESKTOP, GAME, MACHINES, WINDOWS_DESKTOP, Process
 from tests.support.gpus.simulation import make_uuid
 from workers.probes.gpu import GpuProbe, list_gpu_uses

@@ -6,8 +6,8 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
+from deployments.bids.rules.request import RequestedEnsemble
 from deployments.models import Deployment
-from deployments.placement.bids.rules.request import RequestedEnsemble
 from dmsweb.launch.doctor.gpu import check_gpu_toolkit
 from node.status.metrics import collect_machine_metrics
 from tests.support.deployments import factories

@@ -7,9 +7,9 @@ from unittest.mock import Mock
 
 import pytest
 
+from deployments.ensemble.model import AllocationSpec
+from deployments.ensemble.parse import parse_ensemble
 from deployments.pages.form.draft import find_form_draft, start_draft
-from deployments.spec.ensemble.model import AllocationSpec
-from deployments.spec.ensemble.parse import parse_ensemble
 from dmsweb.cli.main import run
 from dmsweb.client import Client
 from dmsweb.client.single_task import SingleTask

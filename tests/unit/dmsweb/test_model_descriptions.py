@@ -10,13 +10,13 @@ from django.db.migrations.loader import MigrationLoader
 from django.utils import timezone
 
 from capabilities.audit.recorder import record_changes
+from deployments.allocations.api import AllocationSerializer, AllocationViewSet
 from deployments.engine.advance import deployment_advance
-from deployments.entry.api.allocations import AllocationSerializer, AllocationViewSet
 from deployments.models import Allocation
 from deployments.remote.rules.reports import ObservedState, RemoteInstanceReport
 from dmsweb.api.lists import CheckedFilters
 from dmsweb.launch.bytecode import PACKAGES
-from node.machine.api import PortSerializer
+from node.machines.api import PortSerializer
 from node.models import Node, PortReservation
 from tests.support.deployments import factories
 

@@ -7,12 +7,12 @@ import pytest
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.access.worker_interfaces import WORKER_INTERFACES
+from deployments.formats.repository import Repository
+from deployments.images.services import add_disk_image
 from deployments.models import VmImage
-from deployments.placement.queue.services.queue import require_queue_capacity
-from deployments.spec.formats.repository import Repository
-from deployments.storage.files.services import fetch_git_repository, get_upload_store
-from deployments.storage.image.services import add_disk_image
+from deployments.queue.services.queue import require_queue_capacity
+from deployments.uploads.services import fetch_git_repository, get_upload_store
+from deployments.worker_interfaces import WORKER_INTERFACES
 from node.models import Image
 from tests.support.storage.downloads import CHECKSUM, CONTENT, server  # noqa: F401
 from workers.images import vm_downloads

@@ -26,9 +26,9 @@ from deployments.models import (
     AllocationTombstone,
     Deployment,
 )
-from deployments.operations.cleanup.removal import purge_deleted_deployments
+from deployments.removal.services import purge_deleted_deployments
 from deployments.rules import states
-from deployments.storage.transfer.incoming import prune_incoming_copies
+from deployments.transfers.incoming import prune_incoming_copies
 from devtools.references.retention import list_rule_settings
 from devtools.references.tables import amount
 from node.models import NodeEvent
@@ -114,7 +114,7 @@ def test_manual_lists_each_period_of_the_retention_rules_with_its_default() -> N
 
 
 def test_what_the_manual_says_stays_has_no_rule_that_expires_it() -> None:
-    # tests/unit/deployments/storage/results/test_retention.py checks the results.
+    # tests/unit/deployments/results/test_retention.py checks the results.
     staying = {what for what, _, name in read_deletion_table() if not name}
     assert staying == {*KEPT_UNTIL_DELETED, "results that you have not downloaded"}
     rules = [rule for model in KEPT_UNTIL_DELETED.values() for rule in of(model)]

@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
+from deployments.compose.translation import translate_compose
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat
+from deployments.machines.loss import handle_node_heartbeat
 from deployments.models import Deployment
-from deployments.spec.translate.compose import translate_compose
 from dmsweb.pages.templatetags.dms import advice
 from node.actors.invocation import invoke
 from node.models import Node, Onboarding

@@ -12,14 +12,14 @@ from typing import Any
 import pytest
 
 from capabilities.services import ensure_peer_identity
-from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Secret, VmImage
 from deployments.rules.sharing import Level
 from deployments.selectors import level_covers_behavior
+from deployments.worker_interfaces import WORKER_INTERFACES
 from node.actors.registry import REGISTRY
 from node.models import Node, Volume
-from node.volume.person_keys import append_person_key
+from node.volumes.person_keys import append_person_key
 from tests.support.deployments import factories
 from tests.support.node.messaging import Sender
 from tests.support.rotation import rotate

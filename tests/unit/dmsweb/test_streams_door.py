@@ -13,11 +13,11 @@ from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import AuditEntry, Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import ensure_peer_identity
-from deployments.access.logs.cursor import SECOND_NS, Cursor, unpack_log_pieces
-from deployments.access.logs.text import LogPiece
-from deployments.access.worker_interfaces import WORKER_INTERFACES, LogChunk
+from deployments.logs.rules.cursor import SECOND_NS, Cursor, unpack_log_pieces
+from deployments.logs.rules.text import LogPiece
 from deployments.models import Allocation, AllocationSample, ExecSession
 from deployments.remote.services.grants import grant_ensemble_access, revoke_ensemble_access
+from deployments.worker_interfaces import WORKER_INTERFACES, LogChunk
 from dmsweb.asgi import application
 from node.actors.invocation import invoke
 from tests.support.web.exec_socket import receive_message

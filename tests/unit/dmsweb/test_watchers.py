@@ -10,8 +10,8 @@ from django.urls import reverse
 from django.utils import timezone
 
 from capabilities.services import record_audit_entry
-from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.models import Allocation, Deployment, ExecSession, Version
+from deployments.worker_interfaces import WORKER_INTERFACES
 from dmsweb.accounts.roles import assign_role
 from dmsweb.accounts.token.services import create_api_token
 from node.actors.invocation import invoke

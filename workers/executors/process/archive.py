@@ -5,10 +5,10 @@ import posixpath
 from collections.abc import Generator, Iterator
 from itertools import chain
 
+from workers.browse import packer
+from workers.browse.tree import FOLDER, FileOperationError, Tree
 from workers.executors.base import AbsentPathError, Cause, ExecutorError
 from workers.executors.process.state import ExecutionFolder
-from workers.storage.browse import packer
-from workers.storage.browse.tree import FOLDER, FileOperationError, Tree
 
 WORK = "/work"
 

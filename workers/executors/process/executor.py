@@ -14,13 +14,14 @@ from pathlib import Path
 from typing import Any
 
 from capabilities.config.numbers import NUMBERS, Numbers
-from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import LogPiece
-from deployments.access.worker_interfaces import ExecCommand, Terminal
+from deployments.ensemble.model import AllocationType
+from deployments.ensemble.workload.model import Workload
+from deployments.logs.rules.query import LogQuery
+from deployments.logs.rules.text import LogPiece
 from deployments.rules.limits import compute_oom_score
-from deployments.spec.ensemble.model import AllocationType
-from deployments.spec.ensemble.workload.model import Workload
+from deployments.worker_interfaces import ExecCommand, Terminal
 from node.workers.stopping import raise_if_stopping
+from workers.browse.local_process import FileProcess, build_program_argument
 from workers.executors import syscalls
 from workers.executors.base import (
     Availability,
@@ -38,7 +39,6 @@ from workers.executors.process.probe import SandboxProbe
 from workers.executors.process.state import ExecutionFolder, hash_node_did, is_shim_alive, parse_execution
 from workers.executors.process.terminal import ProcessTerminal
 from workers.executors.usage import DiskUsageCache
-from workers.storage.browse.local_process import FileProcess, build_program_argument
 
 PROBES = "probe"  # the folder of test sandboxes, beside those of the nodes
 _PAUSE_S = 0.02  # between two looks at a status file; a pidfd reports the end itself

@@ -7,11 +7,11 @@ from itertools import chain
 from pathlib import Path
 
 from capabilities.config.numbers import NUMBERS
-from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import NOTICE, STREAM_NUMBERS, LogPiece
+from deployments.logs.rules.query import LogQuery
+from deployments.logs.rules.text import NOTICE, STREAM_NUMBERS, LogPiece
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.rotating_log import report_reader_position
-from workers.streams.log import excerpts, files
+from workers.logs import excerpts, files
 
 EXIT_CHECK_S = 0.2
 PAUSE_MIN_S = 0.005

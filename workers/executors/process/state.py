@@ -26,7 +26,7 @@ from workers.executors.process.shim import (
     read_start_ticks,
     write_json,
 )
-from workers.storage.files.removal import remove_folder
+from workers.uploads.removal import remove_folder
 
 NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
 

@@ -19,7 +19,7 @@ from typing import Any
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.variables import parse_variables
-from deployments.access.worker_interfaces import ExecCommand
+from deployments.worker_interfaces import ExecCommand
 from workers.executors import rules as shell
 from workers.executors import sessions
 from workers.executors.base import Cause, ExecutorError
@@ -45,7 +45,7 @@ def parse_sandbox_environment(argv: Sequence[str]) -> tuple[dict[str, str], str]
 
 
 class ProcessTerminal:
-    """One command in a sandbox; implements `deployments.access.worker_interfaces.Terminal`."""
+    """One command in a sandbox; implements `deployments.worker_interfaces.Terminal`."""
 
     def __init__(self, request: Mapping[str, Any], init_pid: int, command: ExecCommand) -> None:
         if command.user not in ("", "nobody", str(INNER_ID)):

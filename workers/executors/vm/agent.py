@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from capabilities.rules.backoff import compute_backoff_s
-from deployments.access.worker_interfaces import ExecCommand
+from deployments.worker_interfaces import ExecCommand
 from node.workers.locks import hold_file_lock
 from workers.executors import sessions
 from workers.executors.base import Cause, ExecutorError
@@ -68,7 +68,7 @@ def build_bad_response_error() -> ExecutorError:
 
 
 class AgentCommand:
-    """A command in a guest; implements `deployments.access.worker_interfaces.Terminal`."""
+    """A command in a guest; implements `deployments.worker_interfaces.Terminal`."""
 
     def __init__(self, agent: GuestAgent, command: ExecCommand) -> None:
         self._agent, argv = agent, command.argv

@@ -5,11 +5,11 @@ import threading
 from contextlib import suppress
 from urllib.parse import quote
 
-from workers.executors.docker.engine import Engine
-from workers.executors.docker.hijack import open_hijacked_stream
-from workers.executors.docker.rules.documents import Container
-from workers.executors.docker.streams import iter_frames
-from workers.executors.docker.terminal import iter_socket_chunks
+from workers.docker.engine import Engine
+from workers.docker.hijack import open_hijacked_stream
+from workers.docker.rules.documents import Container
+from workers.docker.streams import iter_frames
+from workers.docker.terminal import iter_socket_chunks
 
 LEAVE = b"\x1d"  # Ctrl-], as in telnet
 INTERRUPT = b"\x03"
@@ -19,7 +19,7 @@ GREETING = (
 
 
 class SerialConsole:
-    """A session at the console; implements `deployments.access.worker_interfaces.Terminal`.
+    """A session at the console; implements `deployments.worker_interfaces.Terminal`.
 
     Several sessions see the same output and may all type. The guest does not notice when one ends.
     """

@@ -7,7 +7,7 @@ from dataclasses import replace
 from pathlib import Path, PurePosixPath
 from typing import Final
 
-from deployments.spec.ensemble.model import AllocationType
+from deployments.ensemble.model import AllocationType
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import ExecutionRequest
 from workers.executors.vm.guest import keeps_disks, list_guest_disks

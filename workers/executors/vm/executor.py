@@ -5,9 +5,11 @@ from dataclasses import replace
 from functools import cached_property
 
 from capabilities.config.numbers import NUMBERS
-from deployments.access.worker_interfaces import ExecCommand, Terminal
-from deployments.spec.ensemble.workload.virtual_machine import KVM, UEFI
+from deployments.ensemble.workload.virtual_machine import KVM, UEFI
+from deployments.worker_interfaces import ExecCommand, Terminal
 from node.workers.locks import hold_file_lock
+from workers.docker.executor import DockerExecutor
+from workers.docker.rules.documents import Container
 from workers.executors.base import (
     Availability,
     Cause,
@@ -16,8 +18,6 @@ from workers.executors.base import (
     ExecutorError,
     ExternalContainer,
 )
-from workers.executors.docker.executor import DockerExecutor
-from workers.executors.docker.rules.documents import Container
 from workers.executors.order import ExecutionRequest, UnnamedVolumeFactory
 from workers.executors.vm import image
 from workers.executors.vm.agent import AgentCommand, GuestAgent
@@ -26,7 +26,7 @@ from workers.executors.vm.disks import add_disk_volume, validate_disk_images
 from workers.executors.vm.firmware import find_uefi_firmware
 from workers.executors.vm.forwarder import Forwarders
 from workers.executors.vm.guest import build_vm_container_request
-from workers.network.names.tool import NetlinkTool
+from workers.networks.names.tool import NetlinkTool
 from workers.probes.kvm import find_kvm_group
 
 

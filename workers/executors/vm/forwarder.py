@@ -9,11 +9,11 @@ from typing import Final
 
 from docker.errors import APIError, NotFound
 
+from workers.docker.engine import Engine
+from workers.docker.rules.container import CONTAINER_NETWORK_PREFIX, HELPER_EXECUTOR
 from workers.executors.base import EXECUTOR, Cause, ExecutorError
-from workers.executors.docker.engine import Engine
-from workers.executors.docker.rules.container import CONTAINER_NETWORK_PREFIX, HELPER_EXECUTOR
 from workers.executors.vm.image import FOLDER
-from workers.network.names.tool import PYTHON, NetlinkTool
+from workers.networks.names.tool import PYTHON, NetlinkTool
 
 PROGRAM: Final = Path(__file__).with_name("forwarder_program.py").read_text(encoding="utf-8")
 GROUP: Final = 1

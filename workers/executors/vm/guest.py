@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, Final
 
-from deployments.spec.ensemble.workload.model import Workload
-from deployments.spec.ensemble.workload.virtual_machine import RAM_OVERHEAD_BYTES, compute_boot_disk_bytes
-from node.allowance.rules import build_device_allowance
+from deployments.ensemble.workload.model import Workload
+from deployments.ensemble.workload.virtual_machine import RAM_OVERHEAD_BYTES, compute_boot_disk_bytes
+from node.allowances.rules import build_device_allowance
 from workers.executors.order import ExecutionRequest
 from workers.executors.vm.firmware import find_uefi_firmware
 from workers.executors.vm.image import FOLDER, REFERENCE, START, get_emulator_name

@@ -9,7 +9,7 @@ from typing import Final
 from docker import APIClient
 from docker.errors import DockerException
 
-from deployments.spec.ensemble.workload.virtual_machine import DISKS_FOLDER
+from deployments.ensemble.workload.virtual_machine import DISKS_FOLDER
 from workers.executors.vm.firmware import find_uefi_firmware
 from workers.images.base import import_layer_as_image, require_same_platform
 from workers.images.base_files import (

@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS, Numbers
-from deployments.access.worker_interfaces import ExecCommand, Terminal
-from deployments.spec.ensemble.workload.model import Workload
-from deployments.spec.ensemble.workload.virtual_machine import ALONE, UEFI
+from deployments.ensemble.workload.model import Workload
+from deployments.ensemble.workload.virtual_machine import ALONE, UEFI
+from deployments.worker_interfaces import ExecCommand, Terminal
 from workers.executors.base import Availability, Cause, Execution, ExecutorError
 from workers.executors.order import ExecutionRequest
 from workers.executors.process.executor import PROBES, ProcessExecutor

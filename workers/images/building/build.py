@@ -14,16 +14,17 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.rules.refusal import Refusal
+from deployments.ensemble.workload.build import DOCKERFILE, DOCKERFILE_MAX_BYTES
+from deployments.ensemble.workload.model import Workload
+from deployments.images.dockerfile.parser import DockerfileError
+from deployments.images.rules import ALWAYS, PinnedImage, derive_image_name, list_digest_references
 from deployments.rules.progress import Progress, build_image_progress
-from deployments.spec.dockerfile.parser import DockerfileError
-from deployments.spec.ensemble.workload.build import DOCKERFILE, DOCKERFILE_MAX_BYTES
-from deployments.spec.ensemble.workload.model import Workload
-from deployments.storage.image.rules import ALWAYS, PinnedImage, derive_image_name, list_digest_references
-from deployments.storage.secret.rules.registries import find_workload_login
+from deployments.secrets.rules.registries import find_workload_login
+from workers.docker.engine import Engine
+from workers.docker.rules.documents import Image
 from workers.executors.base import Cause, ExecutorError
-from workers.executors.docker.engine import Engine
-from workers.executors.docker.rules.documents import Image
 from workers.executors.order import ExecutionRequest
+from workers.firewall.firewall import Firewall
 from workers.images import records
 from workers.images.access import ImageAccessStore
 from workers.images.building.files import BuildFiles
@@ -31,7 +32,6 @@ from workers.images.building.log import BuildLog
 from workers.images.building.steps import DockerfileInterpreter
 from workers.images.building.workbench import Workbench, prune_step_cache
 from workers.images.checks import find_engine_image
-from workers.network.firewall.firewall import Firewall
 
 WAIT_S: Final = 0.5
 

@@ -18,11 +18,11 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from deployments.spec.formats.bundle import CACHES_VOLUME
+from deployments.formats.bundle import CACHES_VOLUME
+from workers.docker import folders as rooted
 from workers.executors.base import ExecutorError
-from workers.executors.docker import folders as rooted
-from workers.storage.files.removal import remove_folder
-from workers.storage.volume.folders import get_owner_folder, measure_folder_bytes
+from workers.uploads.removal import remove_folder
+from workers.volumes.folders import get_owner_folder, measure_folder_bytes
 
 logger = logging.getLogger(__name__)
 FILES, WHOLE, LOCK = "files", "whole", ".lock"

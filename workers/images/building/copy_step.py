@@ -7,10 +7,10 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from deployments.spec.dockerfile.parser import DockerfileError
-from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
-from deployments.spec.formats.ignore import IgnorePatterns
-from workers.executors.docker.rules.instructions.copies import (
+from deployments.formats.entries import BUNDLE_CHUNK_BYTES
+from deployments.formats.ignore import IgnorePatterns
+from deployments.images.dockerfile.parser import DockerfileError
+from workers.docker.rules.copy_instructions import (
     Copy,
     apply_chmod,
     compute_parent_mode,

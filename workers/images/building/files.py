@@ -7,11 +7,11 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
+from workers.docker.engine import Engine
+from workers.docker.rules.container import FOLDER, build_container_labels
+from workers.docker.rules.documents import NewContainer, NewMount
+from workers.docker.starting.volumes import create_temporary_container
 from workers.executors.base import Cause
-from workers.executors.docker.engine import Engine
-from workers.executors.docker.rules.container import FOLDER, build_container_labels
-from workers.executors.docker.rules.documents import NewContainer, NewMount
-from workers.executors.docker.starting.volumes import create_temporary_container
 from workers.executors.order import BuildContext, ExecutionRequest
 from workers.images.building.caches import BuildCaches
 from workers.images.building.layer import LayerWriter

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from typing import IO, Final
 
-from deployments.spec.formats.archives import BLOCK, BUFFER_BYTES, END
+from deployments.formats.archives import BLOCK, BUFFER_BYTES, END
 
 # An empty file with this before its name deletes the file of that name from an image.
 WHITEOUT: Final = ".wh."

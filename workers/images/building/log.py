@@ -10,12 +10,12 @@ from pathlib import Path
 from typing import Self
 
 from capabilities.config.numbers import NUMBERS
-from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import LogPiece
-from workers.executors.docker.recording import LOCK, WHOLE, Recording
+from deployments.logs.rules.query import LogQuery
+from deployments.logs.rules.text import LogPiece
+from workers.docker.recording import LOCK, WHOLE, Recording
 from workers.executors.process import logs as files
 from workers.executors.rotating_log import RotatingLog
-from workers.streams.log import files as logfiles
+from workers.logs import files as logfiles
 
 # This file says that the log of no container follows: the start has failed, or is still to come.
 BUILD_ONLY_MARKER = "alone"

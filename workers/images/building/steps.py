@@ -8,15 +8,15 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from capabilities.rules.variables import parse_variables
-from deployments.spec.dockerfile import parser as rules
-from deployments.spec.dockerfile.parser import BuildStage, Instruction
-from deployments.spec.dockerfile.words import Expansion, quote_literal
-from deployments.spec.ensemble.secrets import decode_build_secrets
-from deployments.spec.ensemble.workload.build import DOCKERFILE_MAX_BYTES
-from deployments.spec.ensemble.workload.options import HOST, NO_NETWORK
-from workers.executors.docker.proxies import PROXY_VARIABLES, strip_credentials
-from workers.executors.docker.rules.instructions.copies import parse_copy_instruction
-from workers.executors.docker.rules.instructions.mounts import parse_run_options
+from deployments.ensemble.secrets import decode_build_secrets
+from deployments.ensemble.workload.build import DOCKERFILE_MAX_BYTES
+from deployments.ensemble.workload.options import HOST, NO_NETWORK
+from deployments.images.dockerfile import parser as rules
+from deployments.images.dockerfile.parser import BuildStage, Instruction
+from deployments.images.dockerfile.words import Expansion, quote_literal
+from workers.docker.proxies import PROXY_VARIABLES, strip_credentials
+from workers.docker.rules.copy_instructions import parse_copy_instruction
+from workers.docker.rules.run_mounts import parse_run_options
 from workers.executors.order import ExecutionRequest
 from workers.images.access import OWNER
 from workers.images.building.copy_step import add_working_folder, apply_copy

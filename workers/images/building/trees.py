@@ -14,9 +14,8 @@ from typing import Final, Protocol
 import requests
 from docker.errors import NotFound
 
-from deployments.spec.dockerfile.parser import DockerfileError, resolve_build_path
-from deployments.spec.formats.archives import BUFFER_BYTES, open_chunk_stream
-from deployments.spec.formats.entries import (
+from deployments.formats.archives import BUFFER_BYTES, open_chunk_stream
+from deployments.formats.entries import (
     FILE,
     FOLDER,
     LINK,
@@ -24,13 +23,14 @@ from deployments.spec.formats.entries import (
     decode_file_name,
     describe_link_escape,
 )
-from deployments.spec.formats.ignore import IgnorePatterns
-from deployments.spec.formats.paths import normalize_from_root
+from deployments.formats.ignore import IgnorePatterns
+from deployments.formats.paths import normalize_from_root
+from deployments.images.dockerfile.parser import DockerfileError, resolve_build_path
+from workers.docker.engine import Engine
+from workers.docker.podman import normalize_path_stat
+from workers.docker.rules.container import GO_FOLDER
+from workers.docker.rules.copy_instructions import WILDCARD
 from workers.executors.base import Cause
-from workers.executors.docker.dialects.podman import normalize_path_stat
-from workers.executors.docker.engine import Engine
-from workers.executors.docker.rules.container import GO_FOLDER
-from workers.executors.docker.rules.instructions.copies import WILDCARD
 from workers.executors.order import BuildContext
 from workers.images.building.layer import build_tar_entry
 

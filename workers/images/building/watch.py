@@ -10,8 +10,8 @@ import requests
 from docker.errors import DockerException
 
 from capabilities.config.numbers import NUMBERS
+from workers.docker.engine import Engine
 from workers.executors.base import ExecutorError
-from workers.executors.docker.engine import Engine
 
 WATCH_S: Final = 1.0
 

@@ -20,21 +20,20 @@ from docker.errors import APIError, NotFound
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.full_disk import find_engine_root, measure_free_bytes
 from capabilities.rules.refusal import Refusal
-from deployments.access.logs.query import LogQuery
+from deployments.ensemble.workload.model import Workload
+from deployments.ensemble.workload.options import HOST, NO_NETWORK
+from deployments.formats.archives import END
+from deployments.images.dockerfile import parser as rules
+from deployments.logs.rules.query import LogQuery
 from deployments.rules.progress import build_image_progress
-from deployments.spec.dockerfile import parser as rules
-from deployments.spec.ensemble.workload.model import Workload
-from deployments.spec.ensemble.workload.options import HOST, NO_NETWORK
-from deployments.spec.formats.archives import END
-from deployments.storage.secret.rules.masking import MASK, SecretMasks, build_secret_placeholders
-from node.machine.rules.quantities import format_mebibytes
+from deployments.secrets.rules.masking import MASK, SecretMasks, build_secret_placeholders
+from node.machines.rules.quantities import format_mebibytes
 from node.workers.stopping import raise_if_stopping
-from workers.executors.base import Cause, ExecutorError
-from workers.executors.docker import logs
-from workers.executors.docker.engine import FULL_HINT, Engine, describe_api_error
-from workers.executors.docker.proxies import get_build_proxies
-from workers.executors.docker.rules import container as provision
-from workers.executors.docker.rules.documents import (
+from workers.docker import logs
+from workers.docker.engine import FULL_HINT, Engine, describe_api_error
+from workers.docker.proxies import get_build_proxies
+from workers.docker.rules import container as provision
+from workers.docker.rules.documents import (
     Config,
     Container,
     EngineEvent,
@@ -42,15 +41,16 @@ from workers.executors.docker.rules.documents import (
     NewMount,
     omit_fields,
 )
-from workers.executors.docker.rules.limits import drop_unsupported_limits, parse_refused_limits
-from workers.executors.docker.rules.selinux import relabel_binds
+from workers.docker.rules.limits import drop_unsupported_limits, parse_refused_limits
+from workers.docker.rules.selinux import relabel_binds
+from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import BuildContext, ExecutionRequest
+from workers.firewall.firewall import Firewall
 from workers.images.building.layer import LayerWriter, stream_tar_archive
 from workers.images.building.log import BuildLog
 from workers.images.building.watch import WATCH_S, BuildDiskWatcher
 from workers.images.engine_requests import stream_engine_request
 from workers.images.rules import FULL
-from workers.network.firewall.firewall import Firewall
 
 GENERATED_DOCKERFILE: Final = ".dms-dockerfile"
 IGNORED: Final = ".dockerignore"

@@ -7,9 +7,9 @@ from collections.abc import Hashable
 import trio
 
 from capabilities.config.numbers import NUMBERS
-from workers.p2p.loop.broadcasts.gossip import Gossip
-from workers.p2p.loop.connections.failures import LIBP2P_ERRORS
-from workers.p2p.loop.connections.links import LinkManager
+from workers.p2p.loop.failures import LIBP2P_ERRORS
+from workers.p2p.loop.gossip import Gossip
+from workers.p2p.loop.links import LinkManager
 from workers.p2p.loop.outside import SiteCallbacks
 
 logger = logging.getLogger(__name__)

@@ -14,8 +14,8 @@ from libp2p.kad_dht import common, kad_dht, peer_routing, provider_store, routin
 from libp2p.records.validator import NamespacedValidator
 
 from capabilities.config.numbers import NUMBERS
-from workers.p2p.loop.connections.streams import reset_stream
 from workers.p2p.loop.outside import WantedPeer
+from workers.p2p.loop.streams import reset_stream
 
 PREFIX = "/nunet"
 PROTOCOL = TProtocol(f"{PREFIX}/kad/1.0.0")

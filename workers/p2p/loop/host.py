@@ -36,13 +36,13 @@ from libp2p.stream_muxer.yamux.yamux import PROTOCOL_ID as YAMUX
 from libp2p.stream_muxer.yamux.yamux import Yamux
 
 from capabilities.config.numbers import NUMBERS
-from node.network.admission import TOPICS
-from workers.p2p.loop.broadcasts.reader import PacedPubsub
-from workers.p2p.loop.broadcasts.router import GossipRouter
-from workers.p2p.loop.connections.negotiation import Negotiator
-from workers.p2p.loop.connections.peer_limits import LimitedYamux, install_peer_limits, limit_inbound
+from node.p2p.admission import TOPICS
 from workers.p2p.loop.dht import RoutingOnlyDht
+from workers.p2p.loop.gossip_reader import PacedPubsub
+from workers.p2p.loop.gossip_router import GossipRouter
 from workers.p2p.loop.limits import raise_connection_limit
+from workers.p2p.loop.negotiation import Negotiator
+from workers.p2p.loop.peer_limits import LimitedYamux, install_peer_limits, limit_inbound
 from workers.p2p.rules.settings import HostSettings
 
 HEARTBEAT_S = 1

@@ -16,12 +16,11 @@ from capabilities.rules.refusal import Refusal
 from node.peers.rules.multiaddr import extract_peer_id, multiaddr_check
 from workers.p2p.loop import control
 from workers.p2p.loop.actor_protocol import ActorProtocol
-from workers.p2p.loop.broadcasts.gossip import Gossip
-from workers.p2p.loop.broadcasts.replies import ReplyCollector, ReplySender
+from workers.p2p.loop.broadcast_replies import ReplyCollector, ReplySender
 from workers.p2p.loop.changes import ChangeWatch
-from workers.p2p.loop.connections.links import LinkManager
-from workers.p2p.loop.connections.streams import close_connections
+from workers.p2p.loop.gossip import Gossip
 from workers.p2p.loop.host import HostComponents, build_host, silence_library_logs
+from workers.p2p.loop.links import LinkManager
 from workers.p2p.loop.outside import SiteCallbacks
 from workers.p2p.loop.selectors import (
     build_connected_peer_rows,
@@ -29,6 +28,7 @@ from workers.p2p.loop.selectors import (
     build_score_rows,
     list_observed_addresses,
 )
+from workers.p2p.loop.streams import close_connections
 from workers.p2p.rules.settings import HostSettings
 
 logger = logging.getLogger(__name__)

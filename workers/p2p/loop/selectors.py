@@ -7,11 +7,11 @@ from typing import Any
 
 import trio
 
-from node.network.scores import ScoreStatus, classify_score, compute_total_score, list_score_components
+from node.p2p.scores import ScoreStatus, classify_score, compute_total_score, list_score_components
 from node.peers.rules.host_view import ConnectedPeer, DhtRow, ScoreRow
-from workers.p2p.loop.broadcasts.gossip import Gossip
-from workers.p2p.loop.connections.links import LinkManager
+from workers.p2p.loop.gossip import Gossip
 from workers.p2p.loop.host import HostComponents
+from workers.p2p.loop.links import LinkManager
 
 
 def list_observed_addresses(parts: HostComponents) -> list[list[str]]:

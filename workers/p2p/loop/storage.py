@@ -4,7 +4,7 @@ import json
 import logging
 from pathlib import Path
 
-from node.network.scores import PeerScore, ScoreEvent
+from node.p2p.scores import PeerScore, ScoreEvent
 
 logger = logging.getLogger(__name__)
 FORMAT_VERSION = 1

@@ -13,14 +13,14 @@ from dataclasses import dataclass
 from typing import Any
 
 from capabilities.config.numbers import NUMBERS
-from deployments.lifecycle.allocation.rules import health
-from deployments.spec.ensemble.fields.endpoint import (
+from deployments.allocations.rules import health
+from deployments.ensemble.fields.endpoint import (
     HealthEndpoint,
     InvalidEndpointError,
     list_own_host_names,
     parse_http_endpoint,
 )
-from deployments.spec.ensemble.model import HealthcheckSpec
+from deployments.ensemble.model import HealthcheckSpec
 from workers.executors.base import Cause, Executor, ExecutorError, Streams
 from workers.executors.commands import CommandTimeoutError
 from workers.runner.health.connection import BoundedStream, ForeignAddressError, connect_to_execution

@@ -18,20 +18,20 @@ from django.db import DatabaseError, close_old_connections
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.allocation.rules import health
-from deployments.lifecycle.allocation.services.health import (
+from deployments.allocations.rules import health
+from deployments.allocations.services.health import (
     MonitoredAttempt,
     list_monitored_attempts,
     load_health_check_specs,
     record_health_result,
 )
+from deployments.engine.advance import deployment_advance
+from deployments.ensemble.model import HealthcheckSpec
 from deployments.rules.states import HealthState
-from deployments.spec.ensemble.model import HealthcheckSpec
-from deployments.storage.secret.rules.masking import SecretMasks
-from deployments.storage.secret.services import load_masks_by_allocation
+from deployments.secrets.rules.masking import SecretMasks
+from deployments.secrets.services import load_masks_by_allocation
+from workers.docker.hooks.backup_pause import was_paused_since
 from workers.executors.base import Cause, ExecutionState, Executor, ExecutorError
-from workers.executors.docker.hooks.backup_pause import was_paused_since
 from workers.runner.health.checks import HealthCheckResult, HealthCheckTarget, run_health_check
 from workers.runtime.threads import Work, run_in_thread
 

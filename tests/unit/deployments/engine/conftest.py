@@ -3,7 +3,7 @@
 import pytest
 from django.utils import timezone
 
-from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat
+from deployments.machines.loss import handle_node_heartbeat
 from node.models import Node
 from tests.support.deployments import factories
 from tests.support.deployments.predicted_facts import check_predicted_facts

@@ -19,7 +19,7 @@ from deployments.models import Allocation, Bid, Deployment
 from deployments.pages.detail import _build_step_notes
 from deployments.rules import states
 from deployments.statements.launch import DeadlinePassed, UnreadyService
-from node.machine.rules.hardware import MachineUsage
+from node.machines.rules.hardware import MachineUsage
 from node.models import PortReservation, Reservation
 from node.outside import OUTSIDE
 from tests.support.deployments import factories

@@ -7,19 +7,19 @@ from django.db import connection, transaction
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
-from deployments.engine.advance import advance_deployments, deployment_advance
-from deployments.engine.sweeps import list_advanceable_deployments
-from deployments.lifecycle.allocation.rules.assignments import (
+from deployments.allocations.rules.assignments import (
     EndedReport,
     ExecutionEnd,
     ReportReceipt,
     StartedReport,
 )
-from deployments.lifecycle.allocation.services.reports import store_instance_reports
-from deployments.lifecycle.version.selectors import load_version_allocations, load_version_ensemble
+from deployments.allocations.services.reports import store_instance_reports
+from deployments.engine.advance import advance_deployments, deployment_advance
+from deployments.engine.sweeps import list_advanceable_deployments
 from deployments.models import Allocation, Deployment, Version
 from deployments.rules import states
 from deployments.rules.failures import Cause
+from deployments.versions.selectors import load_version_allocations, load_version_ensemble
 from node.models import Reservation
 from node.outside import OUTSIDE
 from tests.support.deployments import factories

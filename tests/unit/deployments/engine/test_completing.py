@@ -4,10 +4,10 @@ from typing import Any
 
 import pytest
 
+from deployments.compose.translation import translate_compose
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, AllocationAttempt, Deployment
 from deployments.rules import states
-from deployments.spec.translate.compose import translate_compose
 from node.models import Reservation
 from tests.support.deployments import factories
 

@@ -5,14 +5,14 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
+from deployments.allocations.rules.start_faults import START_MACHINES_MAX
+from deployments.bids.services.failed_starts import AVOIDANCE
 from deployments.engine.advance import deployment_advance
 from deployments.engine.desired_state import start_ended_deployment
-from deployments.lifecycle.allocation.rules.start_faults import START_MACHINES_MAX
 from deployments.models import Allocation, Deployment
-from deployments.placement.bids.services.failed_starts import AVOIDANCE
 from deployments.rules.failures import Cause
 from node.models import Node
-from node.notice.models import Notice
+from node.notices.models import Notice
 from node.outside import OUTSIDE
 from tests.support.deployments import factories
 from tests.support.deployments.arrays import TASK, Batch, ask

@@ -7,19 +7,19 @@ import pytest
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from deployments.billing.usage.services import compute_uncounted_usage
+from deployments.allocations.services import retention
 from deployments.engine import desired_state
 from deployments.engine.advance import deployment_advance
 from deployments.engine.freed_resources import handle_freed_resources
-from deployments.lifecycle.allocation.services import retention
-from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat
+from deployments.machines.loss import handle_node_heartbeat
 from deployments.models import Allocation, AllocationSample, AllocationTombstone, Deployment
-from deployments.operations.cleanup.removal import delete_ended_deployments, purge_deleted_deployments
+from deployments.removal.services import delete_ended_deployments, purge_deleted_deployments
 from deployments.rules import states
 from deployments.services.stop import request_deployment_stop
 from deployments.statements.requests import StopRequested
-from deployments.storage.volume.selectors import list_volume_mounts, map_mounting_allocations
-from node.machine.services.drain import mark_node_draining
+from deployments.usage.services import compute_uncounted_usage
+from deployments.volumes.selectors import list_volume_mounts, map_mounting_allocations
+from node.machines.services.drain import mark_node_draining
 from node.models import Node, Reservation, Volume
 from tests.support.deployments import factories
 from tests.support.deployments.lost_nodes import Three, lose_for_good, start_deployment

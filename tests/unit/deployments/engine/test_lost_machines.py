@@ -6,12 +6,12 @@ import pytest
 from django.utils import timezone
 
 from capabilities.models import Identity
+from deployments.allocations.services.recovery import build_execution_id
 from deployments.engine.advance import deployment_advance
 from deployments.engine.sweeps import list_lost_node_deployments
-from deployments.lifecycle.allocation.services.recovery import build_execution_id
-from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat, list_unfenced_instances
+from deployments.machines.loss import handle_node_heartbeat, list_unfenced_instances
 from deployments.models import Allocation, Deployment, Job
-from deployments.placement.quota.services import set_quota
+from deployments.quotas.services import set_quota
 from deployments.rules import states
 from deployments.services.stop import request_deployment_stop
 from deployments.statements.requests import StopRequested

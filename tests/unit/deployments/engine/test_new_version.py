@@ -7,15 +7,15 @@ import pytest
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import ensure_user_identity
-from deployments.access.open.visits import ensure_web_address, find_address_allocation
+from deployments.addresses.visits import ensure_web_address, find_address_allocation
+from deployments.allocations.services.kept_containers import list_kept_containers
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.allocation.services.kept_containers import list_kept_containers
 from deployments.models import Deployment, WebAddress
-from deployments.placement.quota.services import set_quota
+from deployments.quotas.services import set_quota
 from deployments.rules import states
 from deployments.selectors import deployment_get
 from deployments.services.succession import find_succession_status
-from deployments.storage.volume.unnamed import claim_unnamed_volumes
+from deployments.volumes.unnamed import claim_unnamed_volumes
 from dmsweb.accounts.services import create_user
 from node.actors.invocation import invoke
 from node.models import KeptContainer, Node, Reservation

@@ -6,10 +6,10 @@ import pytest
 from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
+from deployments.ensemble.document import deserialize_ensemble
 from deployments.models import Allocation
 from deployments.rules import states
 from deployments.services.stop import list_overdue_attempts, stop_overdue_deployments
-from deployments.spec.ensemble.document import deserialize_ensemble
 from tests.support.deployments import factories, updates
 
 

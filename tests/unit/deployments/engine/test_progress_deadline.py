@@ -6,13 +6,13 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
+from deployments.allocations.rules.assignments import ProgressReport
+from deployments.allocations.services.reports import store_instance_reports
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.allocation.rules.assignments import ProgressReport
-from deployments.lifecycle.allocation.services.reports import store_instance_reports
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.rules.progress import Progress, ProgressKind, build_blocked_progress
-from node.machine.services.ledger import delete_expired_reservations
+from node.machines.services.ledger import delete_expired_reservations
 from tests.support.deployments import factories
 from tests.support.deployments.fake_provider import (
     FakeProvider,

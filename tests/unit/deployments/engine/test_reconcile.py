@@ -13,6 +13,7 @@ from deployments.engine.reconcile import reconcile
 from deployments.engine.rules.losses import mark_silent_sites_lost
 from deployments.engine.rules.placement import map_former_machines
 from deployments.engine.subjects import Instance, JobFacts, MachineFacts, PartFacts, UpdateFacts
+from deployments.ensemble.model import CONTINUE, AllocationSpec, UpdateSpec, VolumeSpec
 from deployments.remote.rules.leases import (
     LeasedInstance,
     PartLease,
@@ -22,7 +23,6 @@ from deployments.remote.rules.leases import (
 from deployments.rules.reasons import fill_reason_fields
 from deployments.rules.states import AllocationStatus, Desired, PartState, Status
 from deployments.rules.versions import DesiredAllocation
-from deployments.spec.ensemble.model import CONTINUE, AllocationSpec, UpdateSpec, VolumeSpec
 from deployments.statements.placement import WaitingForBids
 from deployments.statements.status import FormerVersionKept
 

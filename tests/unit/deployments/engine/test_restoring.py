@@ -15,7 +15,7 @@ from deployments.models import Allocation, BidRequest, Deployment, Part
 from deployments.rules import states
 from deployments.services import deadlines
 from deployments.statements.launch import StalledAfterRestart
-from node.machine.services.hardware import WORKER_STARTED, record_node_event
+from node.machines.services.hardware import WORKER_STARTED, record_node_event
 from node.models import NodeEvent
 from node.peers.rules.delivery import Unreachable
 from node.statements.presence import MachineOnline

@@ -9,25 +9,25 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.costs.services.prices import sum_hourly_price
 from deployments.engine import desired_state
 from deployments.engine.advance import deployment_advance
 from deployments.engine.preview import preview_launch, preview_next_step
 from deployments.engine.sweeps import list_advanceable_deployments
-from deployments.entry.manifest import build_deployment_manifest
-from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat, list_unfenced_instances
+from deployments.machines.loss import handle_node_heartbeat, list_unfenced_instances
+from deployments.manifest import build_deployment_manifest
 from deployments.models import Allocation, Deployment
-from deployments.operations.move.services import plan_move
-from deployments.placement.plan.services import plan_placement
-from deployments.placement.price.services import sum_hourly_price
-from deployments.placement.quota.services import set_quota
+from deployments.moves.services import plan_move
+from deployments.placement.plan import plan_placement
+from deployments.quotas.services import set_quota
 from deployments.rules import states
 from deployments.selectors import list_placement_warnings
 from deployments.services.stop import request_deployment_stop
 from deployments.statements.requests import StopRequested
 from deployments.submission.submitted_file import parse_submitted_file
-from node.capability.rules.money import Rates
-from node.machine.services.drain import mark_node_draining
+from node.machines.services.drain import mark_node_draining
 from node.models import Node, Reservation, Volume
+from node.profile.rules.money import Rates
 from tests.support.deployments import factories
 from tests.support.deployments.lost_nodes import Three, lose_for_good, mark_lost
 from tests.support.deployments.updates import (

@@ -9,10 +9,10 @@ from django.utils import timezone
 
 from deployments.engine import desired_state
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.allocation.services.names import load_name_layout
 from deployments.models import Allocation, BidRequest, Deployment, Update
-from deployments.operations.change.scale import build_scale_change
+from deployments.networks.names import load_name_layout
 from deployments.rules import states
+from deployments.updates.scale import build_scale_change
 from node.outside import OUTSIDE
 from tests.support.deployments import factories
 from tests.support.deployments.updates import (

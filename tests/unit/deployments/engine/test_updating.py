@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 
+from deployments.bids.services.bidding import compute_demand
 from deployments.engine.advance import deployment_advance
 from deployments.engine.update.changes import cancel_update, promote_update
-from deployments.placement.bids.services.bidding import compute_demand
 from deployments.rules import states
 from deployments.rules.versions import extract_allocations
 from node.outside import OUTSIDE

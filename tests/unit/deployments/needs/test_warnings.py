@@ -15,8 +15,8 @@ from deployments.needs import data
 from deployments.needs.commands import AT_RISK, DATA_AT_RISK
 from deployments.needs.removal_warnings import preview_leaving, preview_site_end
 from deployments.needs.watch import start_needs_watch
-from deployments.operations.schedule.clock import advance_schedule
-from deployments.storage.secret.rules.registries import format_login_secret_name
+from deployments.schedules.clock import advance_schedule
+from deployments.secrets.rules.registries import format_login_secret_name
 from node.actors.impact import UNKNOWN
 from node.models import KeptContainer, Onboarding, Volume
 from tests.support.deployments import factories

@@ -6,21 +6,21 @@ from typing import Any
 import pytest
 
 from capabilities.config.numbers import NUMBERS
+from deployments.bids.rules.signed import BidTerms
+from deployments.bids.services.rounds import record_site_bids
 from deployments.models import BidRequest
-from deployments.placement.bids.rules.signed import BidTerms
-from deployments.placement.bids.services.rounds import record_site_bids
-from deployments.placement.matching import explain_bids
-from deployments.placement.services import edges
-from deployments.placement.services.choice import (
+from deployments.placement import edges
+from deployments.placement.choice import (
     PricedBid,
     build_light_speed_limits,
     build_placement_problem,
     rank_bidders_by_cost,
     solve_within_time_limit,
 )
-from node.capability.rules.location import Coordinates
+from deployments.placement.matching import explain_bids
 from node.models import Node, Peer
 from node.outside import OUTSIDE
+from node.profile.rules.location import Coordinates
 from tests.support.deployments import factories
 from tests.support.deployments.bidding import make_two_site_ensemble, offer_own_capacity
 from tests.support.deployments.factories import parse_or_refuse

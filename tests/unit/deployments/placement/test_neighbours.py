@@ -9,11 +9,11 @@ from django.utils import timezone
 from deployments.engine.advance import deployment_advance
 from deployments.engine.update_fit import preview_update_fit
 from deployments.models import Allocation, Deployment
-from deployments.placement.queue.services.endings import forecast_releases
-from deployments.placement.queue.services.holdings import load_holdings
-from deployments.placement.quota.services import set_quota
-from deployments.placement.services.neighbours import NO_CAPACITY, PORT, VOLUME
-from node.machine.services import ledger
+from deployments.placement.neighbours import NO_CAPACITY, PORT, VOLUME
+from deployments.queue.services.endings import forecast_releases
+from deployments.queue.services.holdings import load_holdings
+from deployments.quotas.services import set_quota
+from node.machines.services import ledger
 from node.models import PortReservation, Reservation
 from node.outside import OUTSIDE
 from tests.support.deployments import factories

@@ -17,9 +17,9 @@ from capabilities.selectors import get_site_identity
 from capabilities.services import grant_capabilities
 from deployments.engine import admission
 from deployments.engine.advance import deployment_advance
-from deployments.entry.behaviors import site_allocations
 from deployments.models import Allocation, Deployment, Version
-from deployments.placement.quota.services import set_quota, sum_quota_usage
+from deployments.quotas.services import set_quota, sum_quota_usage
+from deployments.remote import allocation_behaviors
 from deployments.remote.allocation_messages import OfAllocation
 from deployments.remote.messages import PartRequest
 from deployments.rules.paths import build_allocation_path
@@ -161,7 +161,7 @@ def test_ended_instance_restarts_only_if_the_node_would_still_bid(
 
 
 @pytest.mark.parametrize(
-    "handler", [site_allocations.allocation_begun, site_allocations.allocation_restarted]
+    "handler", [allocation_behaviors.allocation_begun, allocation_behaviors.allocation_restarted]
 )
 def test_ensemble_capability_alone_cannot_start_an_ended_instance(
     site: FakeOrchestrator, handler: Any

@@ -9,26 +9,26 @@ from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
 from capabilities.services import ensure_peer_identity
+from deployments.bids.services.rounds import build_site_bid_request
 from deployments.engine.advance import deployment_advance
 from deployments.engine.desired_state import (
     request_allocation_restart,
     request_allocation_start,
     request_allocation_stop,
 )
-from deployments.entry.behaviors import secrets
 from deployments.models import Allocation, BidRequest, Deployment, Part
-from deployments.operations.cleanup import removal
-from deployments.placement.bids.services.rounds import build_site_bid_request
 from deployments.remote.rules.leases import LOST_TIMEOUT
 from deployments.remote.services.routing import route_to_allocation
+from deployments.removal import services
 from deployments.rules import states
 from deployments.rules.paths import build_ensemble_path
+from deployments.secrets import behaviors
+from deployments.secrets.messages import AllocationSecretsRequest
 from deployments.services.stop import request_deployment_stop
 from deployments.statements.requests import StopRequested
-from deployments.storage.files import behaviors as files
-from deployments.storage.files import site_downloads
-from deployments.storage.files.messages import JobPartsRequest
-from deployments.storage.secret.messages import AllocationSecretsRequest
+from deployments.uploads import behaviors as files
+from deployments.uploads import site_downloads
+from deployments.uploads.messages import JobPartsRequest
 from node.actors.registry import Call
 from node.models import Peer
 from node.peers.rules.delivery import Unreachable
@@ -48,7 +48,7 @@ from tests.support.deployments.fake_provider import (
 from tests.support.deployments.remote_pair import pair
 from tests.support.deployments.updates import change_ensemble
 from tests.support.node.messaging import LocalSite
-from workers.remote.results import request_version
+from workers.results.remote import request_version
 
 __all__ = ["pair"]
 
@@ -323,10 +323,10 @@ def test_a_deleted_deployment_stays_until_its_provider_knows_that_it_may_drop_th
     there.status = "Completed"
     stopped(there, deployment, "one")
     assert wishes(there, deployment) == {("one", 1): "stop"}
-    removal.delete_ended_deployments([deployment.pk], actor="")
-    assert removal.purge_deleted_deployments(lambda key: None) == 0
+    services.delete_ended_deployments([deployment.pk], actor="")
+    assert services.purge_deleted_deployments(lambda key: None) == 0
     step_parts(deployment)
-    assert (wishes(there, deployment), removal.purge_deleted_deployments(lambda key: None)) == (
+    assert (wishes(there, deployment), services.purge_deleted_deployments(lambda key: None)) == (
         {("one", 1): "retire"},
         1,
     )
@@ -347,11 +347,11 @@ def test_messages_name_the_round_of_an_instance(
     # Both may wait for their start at once.
     Allocation.objects.filter(name="one").update(status="pending")
     given: list[int] = []
-    monkeypatch.setattr(secrets, "record_secrets_for_masking", lambda row, values: given.append(row.round))
+    monkeypatch.setattr(behaviors, "record_secrets_for_masking", lambda row, values: given.append(row.round))
     path = f"{build_ensemble_path(pair.pk)}/secrets"
     call = Call(ensure_peer_identity(there.other.did), here.node, timezone.now(), source="peer", path=path)
     for number in (2, 1):
-        secrets.ensemble_secrets(call, AllocationSecretsRequest(epoch=1, alloc_name=f"n.one~{number}"))
+        behaviors.ensemble_secrets(call, AllocationSecretsRequest(epoch=1, alloc_name=f"n.one~{number}"))
     assert given == [2, 1]
 
 

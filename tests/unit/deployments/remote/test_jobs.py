@@ -13,12 +13,15 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import NS
+from deployments.bids.rules.request import RequestedEnsemble
+from deployments.bids.rules.signed import parse_bid_response
 from deployments.engine.advance import deployment_advance
 from deployments.engine.sweeps import list_expired_jobs
-from deployments.entry.behaviors import sites as behaviors_remote
+from deployments.ensemble.document import serialize_ensemble
+from deployments.ensemble.parse import parse_ensemble_document
+from deployments.ensemble.parts import extract_ensemble_part
 from deployments.models import Allocation, Bid, BidRequest, Deployment, Job
-from deployments.placement.bids.rules.request import RequestedEnsemble
-from deployments.placement.bids.rules.signed import parse_bid_response
+from deployments.remote import behaviors as behaviors_remote
 from deployments.remote.allocation_messages import OfAllocation
 from deployments.remote.messages import BidRequestMessage, Wanted
 from deployments.remote.services import jobs, received_requests
@@ -34,10 +37,7 @@ from deployments.remote.services.reports import (
 from deployments.rules import states
 from deployments.rules.paths import build_allocation_path
 from deployments.services.stop import stop_overdue_deployments
-from deployments.spec.ensemble.document import serialize_ensemble
-from deployments.spec.ensemble.parse import parse_ensemble_document
-from deployments.spec.ensemble.parts import extract_ensemble_part
-from deployments.storage.files.behaviors import allocation_results_version
+from deployments.uploads.behaviors import allocation_results_version
 from node.actors.registry import Call
 from node.models import Node, PortReservation, Reservation
 from node.peers.exclusions import record_agreement_end

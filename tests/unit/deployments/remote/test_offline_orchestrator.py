@@ -4,7 +4,7 @@ import pytest
 from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat
+from deployments.machines.loss import handle_node_heartbeat
 from deployments.models import Bid, Job
 from deployments.remote.services.jobs import record_job_confirmation
 from node.models import Node, Peer

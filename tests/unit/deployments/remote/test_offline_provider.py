@@ -6,27 +6,27 @@ import pytest
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
-from deployments.access.logs.query import LogQuery
-from deployments.access.open.routes import resolve_service_route
-from deployments.billing.cost.rules.spans import to_epoch_second
-from deployments.billing.cost.services.budgets import compute_budget_share_s, set_budget
+from deployments.addresses.routes import resolve_service_route
+from deployments.costs.rules.spans import to_epoch_second
+from deployments.costs.services.budgets import compute_budget_share_s, set_budget
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.allocation.services.checkpoints import list_due_checkpoints, store_checkpoint
+from deployments.logs.rules.query import LogQuery
 from deployments.models import Deployment, Part
-from deployments.operations.cleanup import removal
-from deployments.operations.sleep.services import wake_sleeping_deployment
 from deployments.pages.listing import SHOWN_STATES, count_deployments_by_state, load_deployment_listing
-from deployments.remote.goodbye import services as goodbyes
-from deployments.remote.goodbye.services import record_goodbye
+from deployments.remote.services import goodbye as goodbyes
+from deployments.remote.services.goodbye import record_goodbye
 from deployments.remote.services.routing import route_to_site
-from deployments.services.sleep import mark_asleep
+from deployments.removal import services
+from deployments.results.checkpoints import list_due_checkpoints, store_checkpoint
 from deployments.services.stop import request_deployment_stop
+from deployments.sleep.marks import mark_asleep
+from deployments.sleep.services import wake_sleeping_deployment
 from deployments.statements.requests import StopRequested
-from deployments.storage.volume.remote.messages import RECEIVE
-from node.capability.rules.money import Money
+from deployments.volumes.site_messages import RECEIVE
 from node.models import Notice
 from node.peers.rules.delivery import Unreachable
 from node.peers.selectors.names import get_site_name
+from node.profile.rules.money import Money
 from tests.support.deployments import factories
 from tests.support.deployments.billing import DAY, HOUR, machine, read_meter
 from tests.support.deployments.fake_provider import (
@@ -39,7 +39,7 @@ from tests.support.deployments.fake_provider import (
     submit_deployment,
 )
 from tests.support.deployments.offline_sites import switch_off
-from workers.remote import logs
+from workers.logs import remote as logs
 from workers.tasks import monitor
 
 __all__ = ["machine"]
@@ -176,11 +176,11 @@ def test_given_up_work_is_not_purged_until_its_offline_limit_passes(machine, her
     request_deployment_stop(deployment, StopRequested("alice"))
     switch_off(machine, there, 600)
     assert again(deployment).outcome == "unconfirmed"
-    removal.delete_ended_deployments([deployment.pk], actor="")
+    services.delete_ended_deployments([deployment.pk], actor="")
     machine.passes(6 * DAY)
-    assert removal.purge_deleted_deployments(lambda key: None) == 0
+    assert services.purge_deleted_deployments(lambda key: None) == 0
     machine.passes(DAY)
-    assert removal.purge_deleted_deployments(lambda key: None) == 1
+    assert services.purge_deleted_deployments(lambda key: None) == 1
 
 
 def test_request_leaves_a_service_on_an_offline_machine_asleep(machine, here, there):

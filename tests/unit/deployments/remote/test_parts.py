@@ -11,13 +11,13 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import Token
 from capabilities.rules.refusal import Refusal
 from capabilities.services import authorize, ensure_peer_identity
+from deployments.bids.rules.request import RequestedEnsemble
+from deployments.bids.rules.signed import sign_refusal
+from deployments.bids.services.waiting import BID_OFFLINE
 from deployments.engine.advance import deployment_advance
-from deployments.entry.manifest import build_deployment_manifest
+from deployments.manifest import build_deployment_manifest
 from deployments.models import Allocation, Bid, BidRequest, Deployment, Part
-from deployments.placement.bids.rules.request import RequestedEnsemble
-from deployments.placement.bids.rules.signed import sign_refusal
-from deployments.placement.bids.services.waiting import BID_OFFLINE
-from deployments.placement.plan.services import collect_preview_bids, plan_placement
+from deployments.placement.plan import collect_preview_bids, plan_placement
 from deployments.remote.messages import JobState
 from deployments.remote.services.provider_messages import receive_job_report, receive_site_bids
 from deployments.remote.services.routing import resolve_reported_host
@@ -25,7 +25,7 @@ from deployments.rules import states
 from deployments.rules.paths import build_ensemble_path
 from deployments.services.unconfirmed_ends import list_unreached_hosts
 from node.actors.rules.envelope import Envelope
-from node.machine.services.ledger import NOBODY_AHEAD
+from node.machines.services.ledger import NOBODY_AHEAD
 from node.models import Node, Peer
 from node.peers.rules.delivery import Unreachable
 from tests.support.deployments import factories

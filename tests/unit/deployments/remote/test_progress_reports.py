@@ -6,12 +6,12 @@ import pytest
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
+from deployments.allocations.rules.assignments import ProgressReport
+from deployments.allocations.services.reports import store_instance_reports
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.allocation.rules.assignments import ProgressReport
-from deployments.lifecycle.allocation.services.reports import store_instance_reports
+from deployments.jobs.progress_services import store_progress_bar
+from deployments.jobs.rules.progress import ProgressBar
 from deployments.models import Job
-from deployments.monitoring.progress.rules import ProgressBar
-from deployments.monitoring.progress.services import store_progress_bar
 from deployments.remote.services.reports import find_due_job_report
 from deployments.services import timeline
 from tests.support.deployments import factories

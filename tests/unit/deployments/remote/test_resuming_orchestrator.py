@@ -7,30 +7,30 @@ from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.statements import PlainText
+from deployments.bids.services.rounds import list_excluded_sites
 from deployments.engine.advance import deployment_advance
 from deployments.engine.desired_state import start_ended_deployment
-from deployments.lifecycle.allocation.services.checkpoints import (
+from deployments.jobs.progress_selectors import load_job_progress
+from deployments.models import BidRequest, Part, ResultsVersion
+from deployments.moves import offline_jobs
+from deployments.moves.services import move_deployment, plan_move
+from deployments.placement.plan import plan_placement
+from deployments.remote.services.received_reports import record_returned_sites
+from deployments.results.checkpoints import (
     list_due_checkpoints,
     store_checkpoint,
     store_checkpoint_problem,
 )
-from deployments.lifecycle.version.selectors import load_version_ensemble
-from deployments.models import BidRequest, Part, ResultsVersion
-from deployments.monitoring.progress.selectors import load_job_progress
-from deployments.operations.move import offline_jobs
-from deployments.operations.move.services import move_deployment, plan_move
-from deployments.placement.bids.services.rounds import list_excluded_sites
-from deployments.placement.plan.services import plan_placement
-from deployments.remote.services.received_reports import record_returned_sites
+from deployments.results.copies import record_results_copy
+from deployments.results.rules.descriptions import AttemptResults, Omission, OmissionKind
+from deployments.results.versions import record_results
 from deployments.rules.failures import Cause
 from deployments.rules.reasons import TRANSIENT
 from deployments.selectors import list_placement_warnings
 from deployments.services.stop import request_deployment_stop
-from deployments.spec.formats.results import AttemptResults, Omission, OmissionKind
 from deployments.statements.pauses import OwnerUsesGpu, PausedUntilResumed, ServicesPaused
 from deployments.statements.requests import StopRequested
-from deployments.storage.results.copies import record_results_copy
-from deployments.storage.results.versions import record_results
+from deployments.versions.selectors import load_version_ensemble
 from node.models import Node, Onboarding, Peer
 from node.workers.downtime import record_downtime
 from tests.support.deployments import factories
@@ -48,7 +48,7 @@ from tests.support.deployments.offline_sites import switch_off
 from tests.support.deployments.updates import change_ensemble
 from tests.support.reports import report_prepared
 from tests.support.results import build_version, pack_files
-from workers.storage.results.store import ResultsStore
+from workers.results.store import ResultsStore
 from workers.tasks import streams
 
 __all__ = ["machine"]

@@ -5,14 +5,14 @@ from django.utils import timezone
 
 from deployments.engine import unattended
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.allocation.services.checkpoints import find_saved_results
-from deployments.remote.lending import services as lending
-from deployments.remote.lending.selectors import load_lending_status
-from deployments.remote.lending.services import resume_lending
+from deployments.lending import services as lending
+from deployments.lending.selectors import load_lending_status
+from deployments.lending.services import resume_lending
 from deployments.remote.services.jobs import request_job_stop
 from deployments.remote.services.reports import respond_with_job_report
+from deployments.results.checkpoints import find_saved_results
 from deployments.rules.pins import dump_pins
-from deployments.spec.python.pins import Pins
+from deployments.scripts.pins import Pins
 from deployments.statements.requests import StopRequested
 from node.models import Node, Onboarding, Peer
 from tests.support.deployments import factories

@@ -7,11 +7,11 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
+from deployments.bids.rules.request import RequestedEnsemble
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Bid
-from deployments.placement.bids.rules.request import RequestedEnsemble
-from deployments.placement.quota.services import set_quota, sum_quota_usage
-from deployments.placement.services.neighbours import NO_CAPACITY, PORT
+from deployments.placement.neighbours import NO_CAPACITY, PORT
+from deployments.quotas.services import set_quota, sum_quota_usage
 from deployments.remote.services import jobs
 from deployments.remote.services.received_requests import respond_to_bid_request
 from deployments.rules import states

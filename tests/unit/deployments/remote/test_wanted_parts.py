@@ -9,14 +9,12 @@ import pytest
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
+from deployments.allocations.services.kept_containers import list_kept_containers
 from deployments.engine import provider
 from deployments.engine.advance import deployment_advance
 from deployments.engine.sweeps import list_expired_jobs
-from deployments.entry.behaviors import site_allocations
-from deployments.lifecycle.allocation.services.kept_containers import list_kept_containers
 from deployments.models import Allocation, AllocationSample, Deployment, Job
-from deployments.operations.cleanup import removal
-from deployments.remote import messages
+from deployments.remote import allocation_behaviors, messages
 from deployments.remote.allocation_messages import UsageRequest
 from deployments.remote.services import jobs
 from deployments.remote.services.reports import (
@@ -25,11 +23,12 @@ from deployments.remote.services.reports import (
     respond_with_job_report,
 )
 from deployments.remote.services.routing import resolve_allocation_inbox
+from deployments.removal import services
 from deployments.rules import states
 from deployments.rules.paths import build_allocation_path
 from node.actors.registry import Call
-from node.capability.rules.preferences import GUEST_HOURS, parse_preferences
 from node.models import Node, Reservation
+from node.profile.rules.preferences import GUEST_HOURS, parse_preferences
 from tests.support.deployments import factories
 from tests.support.deployments.fake_orchestrator import ID, FakeOrchestrator, allocate, commit
 from tests.support.reports import report_prepared
@@ -273,7 +272,7 @@ def test_messages_reach_the_instance_whose_round_they_name(site: FakeOrchestrato
     AllocationSample.objects.create(allocation=site.row("one"), ram_used_bytes=7)
     call = Call(site.site, site.node, timezone.now(), source="peer", path=build_allocation_path(ID, "stats"))
     for name, used in (("", [7]), ("n.one~1", [7]), ("n.one~2", [])):
-        usage = site_allocations.allocation_usage(call, UsageRequest(epoch=1, alloc_name=name))
+        usage = allocation_behaviors.allocation_usage(call, UsageRequest(epoch=1, alloc_name=name))
         assert [one["ram_used_bytes"] for one in usage.samples] == used
 
 
@@ -339,7 +338,7 @@ def test_kept_container_is_removed_when_its_instance_is_omitted(site: FakeOrches
 def test_starting_a_job_that_is_being_deleted_returns_not_found(site: FakeOrchestrator) -> None:
     site.run("one")
     site.stop("one")
-    removal.delete_ended_deployments([ID], actor="")
+    services.delete_ended_deployments([ID], actor="")
     with pytest.raises(Refusal) as refused:
         site.start("one")
     assert refused.value.code == "not_found"

@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from deployments.rules.confinement import list_ensemble_violations, list_execution_violations
+from deployments.allowances.rules.confinement import list_ensemble_violations, list_execution_violations
 from deployments.rules.host_paths import classify_host_path, exposes_engine_socket
-from node.allowance.rules import ALLOWANCES
+from node.allowances.rules import ALLOWANCES
 
 FORBIDDEN: list[tuple[str, Any, str]] = [
     ("privileged", True, "privileged"),

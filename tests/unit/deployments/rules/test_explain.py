@@ -5,6 +5,8 @@ import re
 import pytest
 
 from capabilities.rules.refusal import Oversize, OversizeScope, Reason
+from deployments.ensemble.model import ResourceSpec
+from deployments.queue.statements import build_queue_reason
 from deployments.rules.failures import CAUSES, build_failure_reason
 from deployments.rules.reasons import (
     REASON_FIELDS,
@@ -14,10 +16,8 @@ from deployments.rules.reasons import (
     read_oversize,
 )
 from deployments.rules.states import Status
-from deployments.spec.ensemble.model import ResourceSpec
 from deployments.statements.launch import DeadlinePassed, UnreadyService
 from deployments.statements.placement import build_placement_failure
-from deployments.statements.queue import build_queue_reason
 from workers.executors.base import Cause
 
 CPU = {

@@ -6,14 +6,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from deployments.ensemble.model import ResourceSpec
 from deployments.rules.failures import build_failure_reason
 from deployments.rules.free_disk import DiskPool, DiskUse, choose_jobs_to_stop, estimate_disk_limit
 from deployments.rules.limit_hints import NO_SERIES, Series, suggest_duration, suggest_size
-from deployments.spec.ensemble.model import ResourceSpec
 from dmsweb.cli.help.table import strip_noun
-from dmsweb.pages.wording.rules.commands import HintCommand, split_hint_commands
-from node.machine.rules.quantities import parse_bytes
-from node.machine.rules.resources import Resources
+from dmsweb.pages.wording.commands import HintCommand, split_hint_commands
+from node.machines.rules.quantities import parse_bytes
+from node.machines.rules.resources import Resources
 
 MIB = 1 << 20
 FIXED = ResourceSpec(ram_bytes=256 * MIB, disk_bytes=768 * MIB)

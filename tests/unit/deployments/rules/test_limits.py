@@ -4,11 +4,11 @@ import json
 
 import pytest
 
-from deployments.placement.bids.rules.request import to_ledger_resources
+from deployments.bids.rules.request import to_ledger_resources
+from deployments.ensemble.document import serialize_ensemble
+from deployments.ensemble.parse import parse_ensemble, parse_ensemble_document
 from deployments.rules.limits import choose_overusers_to_stop, compute_resource_limits
-from deployments.spec.ensemble.document import serialize_ensemble
-from deployments.spec.ensemble.parse import parse_ensemble, parse_ensemble_document
-from node.machine.rules.resources import Resources
+from node.machines.rules.resources import Resources
 from tests.support.deployments import factories
 
 RESERVED = Resources(100, 1 << 30, 2 << 30)

@@ -5,9 +5,9 @@ import pytest
 
 from capabilities.rules.statements import STATEMENT_TYPES, PlainText
 from deployments.remote.rules.reports import ObservedState, RemoteInstanceReport
+from deployments.results.statements import ContinuesWithAttempt
 from deployments.rules.events import TEXT_MAX
 from deployments.rules.node_notices import dump_node_notices, has_node_notice, load_node_notices
-from deployments.statements.results import ContinuesWithAttempt
 from deployments.statements.service_notices import ImageReplaced
 from tests.support.statements import AWKWARD_NAMES, build_random_statement
 

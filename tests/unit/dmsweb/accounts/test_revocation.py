@@ -21,7 +21,7 @@ from dmsweb.accounts.token.services import create_api_token
 from dmsweb.backup import access
 from dmsweb.setup.upgraded import SIGNS
 from node.models import Invitation, Node
-from node.notice.models import Channel
+from node.notices.models import Channel
 from tests.support.deployments.updates import make_service
 from tests.support.web.published_service import PublishedService
 

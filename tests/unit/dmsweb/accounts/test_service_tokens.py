@@ -15,7 +15,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.models import Deployment, ServiceToken
 from dmsweb.accounts.services import set_user_active
 from dmsweb.accounts.token.services import create_api_token
-from dmsweb.proxy import gate
+from dmsweb.addresses import gate
 from node.actors.invocation import invoke
 from tests.support.deployments import factories
 from tests.support.deployments.updates import make_service as described

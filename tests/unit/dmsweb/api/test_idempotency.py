@@ -9,9 +9,9 @@ from django.utils import timezone
 from capabilities.models import AuditEntry
 from capabilities.services import ensure_user_identity
 from deployments import behaviors
+from deployments.arrays import behaviors as array_behaviors
 from deployments.models import Array, Deployment, ScheduleRun
-from deployments.operations.array import behaviors as array_behaviors
-from deployments.placement.quota.services import set_quota
+from deployments.quotas.services import set_quota
 from deployments.rules.states import FAILED
 from deployments.submission import services
 from node import retention

@@ -8,17 +8,17 @@ import pytest
 from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Allocation, Deployment
-from deployments.storage.files.services import get_upload_store
-from dmsweb.client.files.scan import scan_into_bundle
+from deployments.uploads.services import get_upload_store
+from deployments.versions.selectors import load_version_ensemble
+from dmsweb.client.uploads.scan import scan_into_bundle
 from dmsweb.pages.api_reference import StoredDocument
 from tests.support.deployments import factories
 from tests.support.folders import write_files
 from tests.support.storage.file_store import read_files
 from tests.support.web.people import People
 from tests.support.web.rest import JOB, TASK, ApiClient, create_lent_node
-from workers.storage.files.tar_upload import TarUpload
+from workers.uploads.tar_upload import TarUpload
 
 pytestmark = [pytest.mark.ci, pytest.mark.django_db(databases="__all__")]
 

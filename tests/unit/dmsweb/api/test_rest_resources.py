@@ -13,10 +13,10 @@ from django.utils import timezone
 from capabilities.models import AuditEntry
 from capabilities.rules.statements import PlainText
 from capabilities.services import ensure_user_identity
-from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.api import DeploymentSerializer
 from deployments.models import Allocation, Bid, BidRequest, Deployment, DeploymentEvent
 from deployments.services.timeline import record_timeline_event
+from deployments.worker_interfaces import WORKER_INTERFACES
 from dmsweb.accounts.services import create_user
 from dmsweb.accounts.token.services import create_api_token
 from node.models import NodeEvent, PortReservation, Reservation, UsageSample

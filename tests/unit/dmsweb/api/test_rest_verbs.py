@@ -11,7 +11,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment, Secret
 from dmsweb.accounts.services import create_user
 from node.models import Volume
-from node.volume.services import record_volume_mount
+from node.volumes.services import record_volume_mount
 from tests.support.web.people import People
 from tests.support.web.rest import TASK, ApiClient
 

@@ -8,9 +8,9 @@ from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 from django.utils.html import strip_tags
 
+from deployments.arrays.feeder import advance_array
 from deployments.models import Dataset, DatasetVersion, Part
-from deployments.operations.array.feeder import advance_array
-from node.volume.services import record_volume_mount
+from node.volumes.services import record_volume_mount
 from tests.support.rows import create_instance_row
 from tests.support.web.people import People
 from tests.support.web.rest import JOB, ApiClient, create_lent_node

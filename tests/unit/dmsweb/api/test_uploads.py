@@ -11,10 +11,10 @@ from django.conf import settings
 from django.test import Client
 
 from capabilities.rules.refusal import Refusal
-from deployments.placement.quota.services import set_quota
-from deployments.spec.formats.bundle import compute_chunk_digest, encode_chunk_frames
-from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
-from deployments.storage.files.services import get_upload_store
+from deployments.formats.bundle import compute_chunk_digest, encode_chunk_frames
+from deployments.formats.entries import BUNDLE_CHUNK_BYTES
+from deployments.quotas.services import set_quota
+from deployments.uploads.services import get_upload_store
 from dmsweb.accounts.token.services import create_api_token
 from dmsweb.api.uploads import (
     ADD,

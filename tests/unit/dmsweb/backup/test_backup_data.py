@@ -16,12 +16,12 @@ from dmsweb.backup.datasets import collect_dataset_files, unpack_datasets
 from dmsweb.backup.rows import collect_uploaded_files, list_results_digests
 from dmsweb.backup.running_jobs import adopt_saved_checkpoints
 from dmsweb.backup.writer import link_files
-from dmsweb.client.files.scan import scan_into_bundle
+from dmsweb.client.uploads.scan import scan_into_bundle
 from tests.support.deployments import factories
 from tests.support.results import store_results
-from workers.storage.dataset.store import DatasetStore
-from workers.storage.results.checkpoints import require_saved_version
-from workers.storage.results.store import ResultsStore
+from workers.datasets.store import DatasetStore
+from workers.results.checkpoints import require_saved_version
+from workers.results.store import ResultsStore
 
 OWNER = "did:key:owner"
 

@@ -8,20 +8,20 @@ from django.utils import timezone
 from dmsweb.backup import tasks
 from dmsweb.launch.doctor.backups import check_backup_status
 from node.actors.invocation import invoke
-from node.backup.models import BackupRepository, BackupRun, Snapshot
-from node.backup.rules.snapshots import ListedSnapshot
-from node.backup.rules.tags import SnapshotTags
-from node.backup.runs import (
+from node.backups.models import BackupRepository, BackupRun, Snapshot
+from node.backups.rules.snapshots import ListedSnapshot
+from node.backups.rules.tags import SnapshotTags
+from node.backups.runs import (
     finish_backup_run,
     request_backup_run,
     request_due_backup_runs,
     requeue_backup_run,
     start_next_backup_run,
 )
-from node.backup.services import build_volume_snapshot_tags, read_site_did_column
-from node.backup.snapshots import expire_snapshots, sync_snapshot_rows
+from node.backups.services import build_volume_snapshot_tags, read_site_did_column
+from node.backups.snapshots import expire_snapshots, sync_snapshot_rows
 from node.models import Volume
-from node.notice.models import Notice
+from node.notices.models import Notice
 
 DUE = datetime(2026, 3, 18, 3, tzinfo=UTC)
 DAY = timedelta(days=1)

@@ -8,14 +8,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from capabilities.rules.refusal import Refusal
+from deployments.compose.allowance_notes import merge_allowance_notes
+from deployments.compose.translation import translate_compose
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment
-from deployments.placement.plan.services import plan_placement
-from deployments.spec.translate.allowance_notes import merge_allowance_notes
-from deployments.spec.translate.compose import translate_compose
+from deployments.placement.plan import plan_placement
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.main import run
-from node.allowance.rules import (
+from node.allowances.rules import (
     ALLOWANCES,
     AllowanceHint,
     has_allowance,

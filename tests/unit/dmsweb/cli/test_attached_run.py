@@ -12,12 +12,12 @@ from typing import IO, Any
 
 import pytest
 
-from deployments.access.logs.text import build_broken_notice, build_lost_notice
-from deployments.spec.formats.results import AttemptResults, Omission
+from deployments.logs.rules.text import build_broken_notice, build_lost_notice
+from deployments.results.rules.descriptions import AttemptResults, Omission
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.run.watch import RunWatcher, StopPolicy
-from dmsweb.client.files.results.downloader import ResultsDownloader
 from dmsweb.client.instances import build_log_path, fetch_instances
+from dmsweb.client.results.downloader import ResultsDownloader
 from dmsweb.home import Home
 from tests.support.flaky_link import FlakyLink, run_flaky_link
 from tests.support.require import ROOT

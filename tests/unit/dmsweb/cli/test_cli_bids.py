@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment import lists, plan, show
-from dmsweb.cli.deployment.show import format_bid_fields, format_reason_sentence
+from dmsweb.cli.deployments import lists, plan, show
+from dmsweb.cli.deployments.show import format_bid_fields, format_reason_sentence
 from tests.support.web.remote_rows import SpreadDeployment
 
 pytestmark = pytest.mark.ci

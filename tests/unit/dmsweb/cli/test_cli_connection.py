@@ -11,8 +11,8 @@ from django.utils import timezone
 from capabilities.models import AuditEntry
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.statements import PlainText
-from deployments.remote.goodbye.services import record_goodbye
-from dmsweb.cli.node.connection import list_consent_options
+from deployments.remote.services.goodbye import record_goodbye
+from dmsweb.cli.machines.connection import list_consent_options
 from node.models import Invitation, Onboarding
 from node.peers.rules.consent import QUESTION, SET_CONNECTION
 from node.peers.rules.invitations import InvitationLink

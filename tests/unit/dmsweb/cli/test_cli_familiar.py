@@ -10,15 +10,15 @@ from hypothesis import given, seed
 from hypothesis import strategies as st
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.array.queries import LIST
+from dmsweb.cli.arrays.queries import LIST
 from dmsweb.cli.common.command_line import get_split_arguments
 from dmsweb.cli.common.listing import fit_rows_to_width
 from dmsweb.cli.common.output import EXIT_TIMED_OUT
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.execute import EXEC
+from dmsweb.cli.exec.execute import EXEC
 from dmsweb.cli.main import run
 from dmsweb.cli.run.run import run as run_verb
-from dmsweb.cli.run.schedule_lines import SCHEDULES
+from dmsweb.cli.schedules.lines import SCHEDULES
 from tests.support.deployments.secrets import make_ensemble_with_secrets
 from tests.support.web.remote_rows import SpreadDeployment
 
@@ -100,7 +100,7 @@ def asked(people: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: Any) -> list[d
     monkeypatch.setenv("DMS_HOME", str(tmp_path))
     monkeypatch.setattr(Session, "get", get)
     monkeypatch.setattr(Session, "call", call)
-    monkeypatch.setattr("dmsweb.cli.deployment.execute.run_exec_session", lambda *_: 0)
+    monkeypatch.setattr("dmsweb.cli.exec.execute.run_exec_session", lambda *_: 0)
     return requests
 
 

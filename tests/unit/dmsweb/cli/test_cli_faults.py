@@ -80,7 +80,7 @@ def test_internal_error_prints_one_json_document_and_the_traceback_on_stderr(cap
     def broken(*_):
         raise RuntimeError("lost")
 
-    monkeypatch.setattr("dmsweb.cli.deployment.validate.parse_ensemble_file", broken)
+    monkeypatch.setattr("dmsweb.cli.deployments.validate.parse_ensemble_file", broken)
     assert run(["validate", HELLO, "--json"]) == 1
     captured = capsys.readouterr()
     document = json.loads(captured.out)

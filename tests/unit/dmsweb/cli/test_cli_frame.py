@@ -14,12 +14,12 @@ import click
 import pytest
 
 from dmsweb.cli.common.output import replace_control_characters
-from dmsweb.cli.familiar.hints import COMMAND_SYNONYMS
+from dmsweb.cli.compose.hints import COMMAND_SYNONYMS
 from dmsweb.cli.help.groups import LazyGroup
 from dmsweb.cli.help.table import COMMANDS
 from dmsweb.cli.main import run
-from dmsweb.cli.rights.actor import _iter_field_rows, parse_behavior_request
-from node.machine.behaviors import OnboardRequest
+from dmsweb.cli.permissions.actor import _iter_field_rows, parse_behavior_request
+from node.machines.behaviors import OnboardRequest
 
 pytestmark = pytest.mark.ci
 
@@ -126,7 +126,7 @@ def test_client_commands_import_no_parsing_or_signing_modules(tmp_path, verb):
 
 
 def test_run_loads_no_reader_and_no_follower_before_it_submits(tmp_path):
-    late = "{'yaml', 'asyncio', 'deployments.spec.ensemble.model', 'dmsweb.client.follower'}"
+    late = "{'yaml', 'asyncio', 'deployments.ensemble.model', 'dmsweb.client.follower'}"
     code = f"print(sorted({late} & set(sys.modules)))"
     script = tmp_path / "train.py"
     script.touch()

@@ -5,7 +5,7 @@ import shlex
 import click
 import pytest
 
-from dmsweb.cli.cost.contract import _build_proposal
+from dmsweb.cli.costs.contract import _build_proposal
 from dmsweb.cli.help.table import ALIASES, FEATURED_COMMANDS, NOUNS, SIDEBAR
 from dmsweb.cli.help.table import COMMANDS as VERBS
 from dmsweb.cli.help.text import (

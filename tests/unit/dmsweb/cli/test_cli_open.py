@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.port.open import resolve_allocation_and_port
+from dmsweb.cli.addresses.open import resolve_allocation_and_port
 
 
 def site_with(**exposed):

@@ -18,7 +18,7 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.accounts.device.links import build_login_link
 from dmsweb.cli.accounts import login
 from dmsweb.cli.common.session import Session, use_saved_login
-from dmsweb.cli.deployment.terminal import connect_site_websocket
+from dmsweb.cli.exec.terminal import connect_site_websocket
 from dmsweb.client.saved_login import SavedLogin
 from dmsweb.client.sockets import (
     build_websocket_arguments,

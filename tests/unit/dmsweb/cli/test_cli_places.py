@@ -8,19 +8,19 @@ from pathlib import Path
 
 import pytest
 
+from deployments.app_templates.library import SITE_TEMPLATES_FOLDER
 from deployments.engine.advance import deployment_advance
+from deployments.ensemble.parse import parse_ensemble
 from deployments.models import Allocation, Deployment
 from deployments.rules.failures import build_failure_reason
-from deployments.spec.ensemble.parse import parse_ensemble
-from deployments.spec.template.library import SITE_TEMPLATES_FOLDER
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.common.progress import ERASE
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.common.signing import resolve_destination
-from dmsweb.cli.deployment.local_image import explain_local_image
+from dmsweb.cli.images.local_image import explain_local_image
 from dmsweb.cli.run.start_progress import StartProgress
 from dmsweb.home import Home
-from node.image.models import Image
+from node.images.models import Image
 from node.models import Node
 from tests.support.deployments import factories
 

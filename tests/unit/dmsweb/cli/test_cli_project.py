@@ -8,11 +8,11 @@ import click
 import pytest
 
 from capabilities.rules.refusal import not_found
+from deployments.ensemble.parse import parse_ensemble
 from deployments.rules.names import derive_deployment_name
-from deployments.spec.ensemble.parse import parse_ensemble
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.project import resolve_deployment_and_services, resolve_deployment_name
-from dmsweb.cli.deployment.source import SourceOptions, load_ensemble_text
+from dmsweb.cli.deployments.project import resolve_deployment_and_services, resolve_deployment_name
+from dmsweb.cli.deployments.source import SourceOptions, load_ensemble_text
 from dmsweb.cli.main import run
 
 SERVICES = "services:\n  web: {image: shop}\n  tool: {image: shop, profiles: [tools]}\n"

@@ -6,7 +6,7 @@ import pytest
 from django.utils import timezone
 
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.node import machine
+from dmsweb.cli.machines import machine
 from node.actors.registry import REGISTRY, Call
 from node.models import Node, Onboarding
 from node.outside import OUTSIDE

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from dmsweb.cli.common.output import Output
-from dmsweb.cli.deployment.waiting import print_result_hints
+from dmsweb.cli.deployments.waiting import print_result_hints
 
 
 @pytest.mark.parametrize(("said", "whole"), [("there is no /b", True), ("1 file of /a is missing", False)])

@@ -10,9 +10,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from capabilities.rules.refusal import Refusal
-from deployments.spec.ensemble.parse import parse_ensemble
-from deployments.spec.ensemble.text.shorthand import ShorthandError
-from deployments.spec.formats.input_report import InputReportFilter, format_input_report
+from deployments.ensemble.parse import parse_ensemble
+from deployments.ensemble.text.shorthand import ShorthandError
+from deployments.formats.input_report import InputReportFilter, format_input_report
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.files.stdin import SharedInput, has_input
 from dmsweb.cli.main import run

@@ -9,7 +9,7 @@ import pytest
 
 from devtools.answer_types import STUB
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.show import format_service_urls
+from dmsweb.cli.deployments.show import format_service_urls
 from dmsweb.cli.main import run
 from node.actors.dispatch import get_behavior
 from node.actors.impact import build_impact_refusal

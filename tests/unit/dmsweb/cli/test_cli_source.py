@@ -7,9 +7,9 @@ import click
 import pytest
 
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment import plan
-from dmsweb.cli.deployment.source import SourceOptions, load_ensemble_text
-from dmsweb.cli.deployment.translate import translate_
+from dmsweb.cli.compose.translate import translate_
+from dmsweb.cli.deployments import plan
+from dmsweb.cli.deployments.source import SourceOptions, load_ensemble_text
 
 ENSEMBLE = (Path(__file__).parents[4] / "examples" / "hello.yaml").read_text(encoding="utf-8")
 COMPOSE = "services: {web: {image: nginx}}\n"

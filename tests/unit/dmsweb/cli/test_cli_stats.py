@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment import stats
+from dmsweb.cli.deployments import stats
 
 FIGURES: dict[str, Any] = {
     "id": "a1_here.one",
@@ -53,7 +53,7 @@ class Canned(Session):
 @pytest.fixture(autouse=True)
 def slept(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     naps: list[float] = []
-    monkeypatch.setattr("dmsweb.cli.deployment.stats.time.sleep", naps.append)
+    monkeypatch.setattr("dmsweb.cli.deployments.stats.time.sleep", naps.append)
     return naps
 
 

@@ -9,18 +9,18 @@ import pytest
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.bundle import compute_chunk_digest, decode_chunk_frames
-from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
-from deployments.spec.formats.ignore import IgnoreRules
-from deployments.spec.formats.selection.model import SelectionRequest
-from deployments.spec.formats.selection.select import select_files
-from dmsweb.client.files import upload as uploading
-from dmsweb.client.files.compose import translate_compose_files
-from dmsweb.client.files.scan import TreeWalker, scan_into_bundle
-from dmsweb.client.files.selection.local_folder import LocalFolder
-from dmsweb.client.files.uploads import Uploads
+from deployments.formats.bundle import compute_chunk_digest, decode_chunk_frames
+from deployments.formats.entries import BUNDLE_CHUNK_BYTES
+from deployments.formats.ignore import IgnoreRules
+from deployments.formats.selection.model import SelectionRequest
+from deployments.formats.selection.select import select_files
+from dmsweb.client.selection.local_folder import LocalFolder
+from dmsweb.client.uploads import upload as uploading
+from dmsweb.client.uploads.compose import translate_compose_files
+from dmsweb.client.uploads.scan import TreeWalker, scan_into_bundle
+from dmsweb.client.uploads.uploads import Uploads
 from tests.support.storage.upload_site import Played, folder
-from workers.storage.files.store import BundleStore
+from workers.uploads.store import BundleStore
 
 __all__ = ["folder"]
 

@@ -7,7 +7,7 @@ import pytest
 
 from dmsweb.cli.common.options import make_wait_timeout_option
 from dmsweb.cli.common.output import Output
-from dmsweb.cli.deployment import waiting
+from dmsweb.cli.deployments import waiting
 from dmsweb.client import time_limit
 from dmsweb.client import waiting as client_waiting
 

@@ -8,7 +8,7 @@ import pytest
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.deploy import deploy
+from dmsweb.cli.deployments.deploy import deploy
 from tests.support.deployments import factories
 
 ID = "a" * 64

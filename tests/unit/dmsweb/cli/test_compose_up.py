@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.familiar import up
+from dmsweb.cli.compose import up
 
 
 @pytest.mark.parametrize("refused", ["poll", "stop"])

@@ -12,24 +12,24 @@ import pytest
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
-from deployments.access.subnet.clients.rules import (
+from deployments.engine.advance import deployment_advance
+from deployments.models import Deployment, Router, Subnet, SubnetClient
+from deployments.networks.client_services import PER_PERSON_MAX, disconnect_stale_clients
+from deployments.networks.rules.clients import (
     CLIENT,
     NETWORK,
     NO_KEY,
     generate_wireguard_keys,
     parse_wireguard_key,
 )
-from deployments.access.subnet.clients.services import PER_PERSON_MAX, disconnect_stale_clients
-from deployments.access.subnet.rules.parties import Outage, PlannerState
-from deployments.access.subnet.rules.wire import Endpoint, Holding, Link, NetworkPlan, Report, Way
-from deployments.access.subnet.services import record_router_report
-from deployments.engine.advance import deployment_advance
-from deployments.models import Deployment, Router, Subnet, SubnetClient
+from deployments.networks.rules.parties import Outage, PlannerState
+from deployments.networks.rules.wire import Endpoint, Holding, Link, NetworkPlan, Report, Way
+from deployments.networks.services import record_router_report
 from dmsweb.accounts.services import set_user_active
 from dmsweb.accounts.token.services import create_api_token
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.port.connect import connect
-from dmsweb.cli.port.subnet import subnet
+from dmsweb.cli.networks.connect import connect
+from dmsweb.cli.networks.subnet import subnet
 from node.actors.invocation import invoke
 from node.models import Node
 from tests.support.deployments import factories

@@ -8,14 +8,14 @@ from pathlib import Path
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from deployments.spec.ensemble.parse import parse_ensemble
-from deployments.spec.formats.ignore import IgnorePatterns
-from dmsweb.client.files.build_contexts import make_context_packer, substitute_context_digests
-from dmsweb.client.files.scan import scan_into_bundle
-from dmsweb.client.files.selection.complete import select_build_context
-from dmsweb.client.files.uploads import Uploads
-from workers.storage.files.context import BundleBuildContext
-from workers.storage.files.store import BundleStore
+from deployments.ensemble.parse import parse_ensemble
+from deployments.formats.ignore import IgnorePatterns
+from dmsweb.client.selection.complete import select_build_context
+from dmsweb.client.uploads.build_contexts import make_context_packer, substitute_context_digests
+from dmsweb.client.uploads.scan import scan_into_bundle
+from dmsweb.client.uploads.uploads import Uploads
+from workers.uploads.context import BundleBuildContext
+from workers.uploads.store import BundleStore
 
 TEXT = """\
 allocations:

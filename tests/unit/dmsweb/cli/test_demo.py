@@ -12,7 +12,7 @@ from dmsweb.cli.common.session import Session
 from dmsweb.cli.launch import demo
 from dmsweb.cli.launch.demo import DOCKER_FOR_USER, _choose_executor
 from dmsweb.cli.main import run
-from workers.executors.docker.engine import INSTALL_HINT
+from workers.docker.engine import INSTALL_HINT
 from workers.executors.process.cgroups import DELEGATE, ONLY_ROOT
 
 

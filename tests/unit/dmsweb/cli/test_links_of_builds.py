@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from deployments.spec.formats.entries import (
+from deployments.formats.entries import (
     FOLDER,
     LINK,
     ROOT,
@@ -14,11 +14,11 @@ from deployments.spec.formats.entries import (
     InvalidBundleError,
     include_external_links,
 )
-from dmsweb.client.files.scan import scan_into_bundle
-from dmsweb.client.files.selection.complete import select_build_context
-from workers.storage.files.context import BundleBuildContext
-from workers.storage.files.store import BundleStore
-from workers.storage.files.trees import ensure_bundle_tree
+from dmsweb.client.selection.complete import select_build_context
+from dmsweb.client.uploads.scan import scan_into_bundle
+from workers.uploads.context import BundleBuildContext
+from workers.uploads.store import BundleStore
+from workers.uploads.trees import ensure_bundle_tree
 
 
 def test_external_symlink_is_included_only_in_build_contexts(tmp_path: Path) -> None:

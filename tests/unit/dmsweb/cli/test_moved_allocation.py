@@ -13,25 +13,25 @@ from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
-from deployments.access.logs.frames import TEXT
-from deployments.access.open.routes import resolve_service_route
-from deployments.access.open.services import PortTicket, find_port_refusal
-from deployments.access.worker_interfaces import WORKER_INTERFACES
+from deployments.addresses.routes import resolve_service_route
+from deployments.addresses.services import PortTicket, find_port_refusal
 from deployments.engine.advance import deployment_advance
+from deployments.logs.rules.frames import TEXT
 from deployments.models import Allocation, AllocationTombstone, Deployment, Version
-from deployments.monitoring.metrics import collect_deployment_metrics
-from deployments.operations.cleanup.removal import purge_deleted_deployments
+from deployments.monitoring.prometheus import collect_deployment_metrics
+from deployments.removal.services import purge_deleted_deployments
+from deployments.worker_interfaces import WORKER_INTERFACES
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment import control, lists, show, stats, waiting
-from dmsweb.cli.log import logs
+from dmsweb.cli.deployments import control, lists, show, stats, waiting
+from dmsweb.cli.logs import logs
 from node.models import Node
-from node.volume.services import record_volume_mount
+from node.volumes.services import record_volume_mount
 from tests.support.deployments import factories
 from tests.support.rows import create_instance_row
 from tests.support.web.moved_deployment import MovedDeployment, create_moved_deployment
 from tests.support.web.remote_rows import SpreadDeployment
+from workers.logs import source
 from workers.streams import stream_requests
-from workers.streams.log import source
 
 pytestmark = pytest.mark.ci
 

@@ -8,7 +8,7 @@ from node.models import Volume
 
 
 def test_unqualified_volume_name_never_selects_a_volume_of_another_user(people, monkeypatch):
-    monkeypatch.setattr("deployments.storage.volume.selectors.can_see_all_deployments", lambda identity: True)
+    monkeypatch.setattr("deployments.volumes.selectors.can_see_all_deployments", lambda identity: True)
     me = people.identity("charlie")
     bobs = Volume.objects.create(node=people.node, owner=people.identity("bob"), folder="b", name="data")
 

@@ -14,17 +14,17 @@ from unittest.mock import Mock
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.bundle import Bundle, compute_chunk_digest
-from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, FILE, FOLDER, LINK, NS, ROOT, BundleEntry
-from dmsweb.client.files import change_times, scan
-from dmsweb.client.files import upload as uploading
-from dmsweb.client.files.change_times import TICK_NS
-from dmsweb.client.files.scan import scan_into_bundle
-from dmsweb.client.files.selection.upload import UploadOptions, select_upload
+from deployments.formats.bundle import Bundle, compute_chunk_digest
+from deployments.formats.entries import BUNDLE_CHUNK_BYTES, FILE, FOLDER, LINK, NS, ROOT, BundleEntry
+from dmsweb.client.selection.upload import UploadOptions, select_upload
+from dmsweb.client.uploads import change_times, scan
+from dmsweb.client.uploads import upload as uploading
+from dmsweb.client.uploads.change_times import TICK_NS
+from dmsweb.client.uploads.scan import scan_into_bundle
 from tests.support.services import wait_for
 from tests.support.storage.file_store import read_files
 from tests.support.storage.upload_site import Played, folder
-from workers.storage.files.store import BundleStore
+from workers.uploads.store import BundleStore
 
 __all__ = ["folder"]
 pytestmark = pytest.mark.ci

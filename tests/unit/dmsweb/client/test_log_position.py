@@ -7,10 +7,10 @@ from datetime import UTC, datetime
 
 import pytest
 
-from deployments.access.logs.cursor import MARK_NS, SECOND_NS
-from deployments.access.logs.frames import NOTICE, TEXT, Frame
-from deployments.access.logs.query import parse_log_query
-from deployments.access.logs.text import LogPiece, render_log
+from deployments.logs.rules.cursor import MARK_NS, SECOND_NS
+from deployments.logs.rules.frames import NOTICE, TEXT, Frame
+from deployments.logs.rules.query import parse_log_query
+from deployments.logs.rules.text import LogPiece, render_log
 from dmsweb.client.log_position import LogPosition
 
 START_NS = 1_800_000_000 * SECOND_NS

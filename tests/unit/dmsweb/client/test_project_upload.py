@@ -9,29 +9,29 @@ from types import SimpleNamespace
 
 import pytest
 
-from deployments.spec.ensemble.job_defaults import GETS_PRIVATE_RESULTS
-from deployments.spec.formats.selection.local_git_rules import LOCAL_GIT_RULES
-from deployments.spec.formats.selection.model import Selection
+from deployments.ensemble.job_defaults import GETS_PRIVATE_RESULTS
+from deployments.formats.selection.local_git_rules import LOCAL_GIT_RULES
+from deployments.formats.selection.model import Selection
 from dmsweb.cli.common.output import Output
-from dmsweb.client.files.selection.upload import (
-    SelectedUpload,
-    UploadOptions,
-    announce_upload,
-    select_upload_files,
-)
-from dmsweb.client.files.task_folders import TaskFolders
 from dmsweb.client.history.database import FILE, open_history
 from dmsweb.client.history.jobs import JobRecord, find_job, save_job
 from dmsweb.client.history.notes import FolderNotes
 from dmsweb.client.history.results import read_stamp
 from dmsweb.client.rerun import superseded
 from dmsweb.client.rerun.unfetched import bring_missing_results
-from dmsweb.client.script import project_upload, submission
-from dmsweb.client.script.lender import Lender
-from dmsweb.client.script.project_upload import RunCircumstances, select_project_upload
-from dmsweb.client.script.script_run import ScriptOptions, ScriptRun
+from dmsweb.client.scripts import project_upload, submission
+from dmsweb.client.scripts.lender import Lender
+from dmsweb.client.scripts.project_upload import RunCircumstances, select_project_upload
+from dmsweb.client.scripts.script_run import ScriptOptions, ScriptRun
+from dmsweb.client.selection.upload import (
+    SelectedUpload,
+    UploadOptions,
+    announce_upload,
+    select_upload_files,
+)
 from dmsweb.client.single_task import SingleTask
 from dmsweb.client.submission import DeploymentOptions, Submitter
+from dmsweb.client.uploads.task_folders import TaskFolders
 from dmsweb.home import Home
 from tests.support.downloads import download_archive
 from tests.support.folders import list_sent_files, write_files

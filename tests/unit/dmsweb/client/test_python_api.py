@@ -16,15 +16,15 @@ from unittest.mock import Mock
 import pytest
 
 import dmsweb.client
-from deployments.operations.array.rules.tasks import ArrayTaskSet
+from deployments.arrays.rules.tasks import ArrayTaskSet
 from dmsweb.client import Client, Dependency, Job, JobArray, Refusal, RunOptions
 from dmsweb.client.arguments import format_grid, format_indices
 from dmsweb.client.errors import SiteRefusal
-from dmsweb.client.files.results.mapping import ResultMapping
+from dmsweb.client.results.mapping import ResultMapping
 from dmsweb.client.saved_login import SavedLogin
 from dmsweb.client.transport import Transport
 from dmsweb.home import Home
-from node.capability.rules.money import ABOVE_LIMIT
+from node.profile.rules.money import ABOVE_LIMIT
 from tests.support.require import ROOT
 
 

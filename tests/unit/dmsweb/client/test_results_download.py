@@ -14,15 +14,15 @@ from typing import Any
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.bundle import encode_chunk_frames
-from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, ROOT
-from deployments.spec.formats.results_manifest import ManifestHeader
+from deployments.formats.bundle import encode_chunk_frames
+from deployments.formats.entries import BUNDLE_CHUNK_BYTES, ROOT
+from deployments.results.rules.manifest import ManifestHeader
 from dmsweb.cli.common.output import Output
-from dmsweb.client.files import downloaded_hashes
-from dmsweb.client.files.results import assembly
-from dmsweb.client.files.results.downloader import ResultsDownloader
-from dmsweb.client.files.results.mapping import ResultMapping
-from dmsweb.client.files.scan import scan_into_bundle
+from dmsweb.client.results import assembly
+from dmsweb.client.results.downloader import ResultsDownloader
+from dmsweb.client.results.mapping import ResultMapping
+from dmsweb.client.uploads import downloaded_hashes
+from dmsweb.client.uploads.scan import scan_into_bundle
 from dmsweb.home import Home
 
 A, B, C, D = (random.Random(seed).randbytes(BUNDLE_CHUNK_BYTES) for seed in range(4))

@@ -11,11 +11,11 @@ import pytest
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import Output
-from dmsweb.client.files.results.mapping import ResultMapping
-from dmsweb.client.files.selection.upload import UploadOptions, select_upload
+from dmsweb.client.results.mapping import ResultMapping
+from dmsweb.client.selection.upload import UploadOptions, select_upload
 from dmsweb.home import Home
 from tests.support.downloads import download_archive
-from workers.storage.browse.tree import FileOperationError
+from workers.browse.tree import FileOperationError
 
 OTHER_JOB = "f" * 64
 Capture = pytest.CaptureFixture[str]

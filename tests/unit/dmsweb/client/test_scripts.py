@@ -7,10 +7,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from deployments.spec.ensemble.parse import parse_ensemble
+from deployments.ensemble.parse import parse_ensemble
 from dmsweb.cli.main import run
 from dmsweb.client import Client, InvalidArgument, single_task, task_preparation
-from dmsweb.client.script.script_run import ScriptOptions, ScriptRun
+from dmsweb.client.scripts.script_run import ScriptOptions, ScriptRun
 from dmsweb.client.transport import Transport
 from tests.support.folders import list_sent_files, write_files
 

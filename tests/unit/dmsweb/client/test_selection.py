@@ -12,20 +12,20 @@ import pytest
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.ignore import DMSIGNORE, DOCKERIGNORE, IgnorePatterns
-from deployments.spec.formats.selection.credentials import has_credential_content
-from deployments.spec.formats.selection.model import Selection
+from deployments.formats.ignore import DMSIGNORE, DOCKERIGNORE, IgnorePatterns
+from deployments.formats.selection.credentials import has_credential_content
+from deployments.formats.selection.model import Selection
 from dmsweb.backup.archive import BackupManifest, write_backup_archive
 from dmsweb.cli.common.output import Output
 from dmsweb.client.errors import InvalidArgument
-from dmsweb.client.files.change_times import ChangeTimes
-from dmsweb.client.files.selection.complete import (
+from dmsweb.client.selection.complete import (
     require_credentials_of_build,
     select_build_context,
     select_mounted_folder,
 )
-from dmsweb.client.files.selection.local_folder import LocalFolder
-from dmsweb.client.files.selection.upload import UploadOptions, select_upload
+from dmsweb.client.selection.local_folder import LocalFolder
+from dmsweb.client.selection.upload import UploadOptions, select_upload
+from dmsweb.client.uploads.change_times import ChangeTimes
 from dmsweb.client.volumes.selection import read_exclusions
 from dmsweb.home import Home
 from tests.support.downloads import download_archive
@@ -294,7 +294,7 @@ def test_folder_over_the_limit_is_refused_with_its_largest_parts(top: Path) -> N
 
 def test_folder_with_too_many_files_is_refused(top: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     write_files(top, ["data/a", "data/b", "data/c"])
-    monkeypatch.setattr("dmsweb.client.files.selection.upload.NUMBERS", replace(NUMBERS, files_max_count=4))
+    monkeypatch.setattr("dmsweb.client.selection.upload.NUMBERS", replace(NUMBERS, files_max_count=4))
     with pytest.raises(Refusal, match="more than the limit of 4 files"):
         send(top)
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from deployments.spec.formats.selection.model import SelectionRequest
-from deployments.spec.formats.selection.select import select_files
-from dmsweb.client.files.selection.local_folder import LocalFolder
+from deployments.formats.selection.model import SelectionRequest
+from deployments.formats.selection.select import select_files
+from dmsweb.client.selection.local_folder import LocalFolder
 from tests.support.examples import count_examples, get_search_seed
 from tests.support.folders import list_sent_files, write_files
 

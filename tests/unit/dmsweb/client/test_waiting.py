@@ -15,7 +15,7 @@ from websockets.http11 import Request, Response
 from websockets.sync.server import ServerConnection, serve
 
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.waiting import EventPrinter
+from dmsweb.cli.deployments.waiting import EventPrinter
 from dmsweb.client import live_updates, waiting
 from dmsweb.client.live_updates import LiveSubscription
 from dmsweb.client.waiting import watch_site
@@ -136,7 +136,7 @@ def test_subscription_drops_a_connection_that_has_gone_silent(
 
 def test_postponed_steps_and_a_long_silence_wake_the_wait(monkeypatch: pytest.MonkeyPatch) -> None:
     clock = Mock(return_value=0.0)
-    monkeypatch.setattr("dmsweb.cli.deployment.waiting.time", Mock(monotonic=clock))
+    monkeypatch.setattr("dmsweb.cli.deployments.waiting.time", Mock(monotonic=clock))
     session: Any = Mock(pages=Mock(return_value=[]))
     printer = EventPrinter(session, "abc")
     printer.print_new_events()

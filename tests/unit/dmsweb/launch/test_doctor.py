@@ -29,8 +29,8 @@ from dmsweb.launch.report import StartupError
 from tests.support.identity_provider import run_identity_provider
 from tests.support.require import ROOT, require
 from workers.executors.process import cgroups, namespaces
-from workers.network.firewall import watchdog as watchdog
-from workers.network.router import container as router
+from workers.firewall import watchdog as watchdog
+from workers.networks.router import container as router
 
 NAMES = ["python", "redis", "disk", "ports", "memory", "priority", "clock", "proxy", "docker"]
 NAMES += ["network_programs", "user_namespaces", "sandbox", "vm", "gpu", "libp2p", "oidc"]

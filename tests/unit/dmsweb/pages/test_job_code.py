@@ -13,21 +13,21 @@ import pytest
 from asgiref.sync import async_to_sync
 
 from capabilities.config.numbers import NUMBERS
+from deployments.code.rules import retention
+from deployments.comparisons import code_marks
+from deployments.comparisons.rules.code import OLDER_CODE, OUTDATED_TASK, UNKNOWN_CODE
+from deployments.ensemble.workload.python import PythonEnvironment
+from deployments.formats.archives import open_chunk_stream
 from deployments.models import Allocation, AllocationAttempt, Deployment, ResultsVersion
-from deployments.monitoring.results.job_results import JobResults
-from deployments.monitoring.results.listing import PathInfo
-from deployments.pages.comparison import code_marks
-from deployments.pages.comparison.rules.code import OLDER_CODE, OUTDATED_TASK, UNKNOWN_CODE
+from deployments.results.job_folder import JobFolderReader
+from deployments.results.job_results import JobResults
+from deployments.results.listing import PathInfo
+from deployments.results.rules.descriptions import AttemptResults
+from deployments.results.versions import record_results
 from deployments.rules.pins import dump_pins, load_pins
-from deployments.spec.ensemble.workload.python import PythonEnvironment
-from deployments.spec.formats.archives import open_chunk_stream
-from deployments.spec.formats.results import AttemptResults
-from deployments.spec.python.pins import Pins
-from deployments.spec.python.versions_file import VERSIONS_FILE, format_versions_file
-from deployments.storage.code.rules import retention
-from deployments.storage.files.services import get_upload_store
-from deployments.storage.results.job_folder import JobFolderReader
-from deployments.storage.results.versions import record_results
+from deployments.scripts.pins import Pins
+from deployments.scripts.versions_file import VERSIONS_FILE, format_versions_file
+from deployments.uploads.services import get_upload_store
 from dmsweb.backup.rows import collect_uploaded_files
 from dmsweb.client.job_code import format_code_difference
 from node.workers.rules import HOST_VARIABLE
@@ -37,12 +37,12 @@ from tests.support.deployments.uploaded_jobs import UPLOADED_S, Lab
 from tests.support.folders import write_files
 from tests.support.results import build_version, read_files, store_results
 from tests.support.web.arrays import create_array, executors_and_no_probe
-from workers.storage.browse.local_process import FileProcess, build_program_argument
-from workers.storage.files import cleanup
-from workers.storage.results.archive_import import import_archive
-from workers.storage.results.builder import ResultsBuilder
-from workers.storage.results.restoring import build_change_filter
-from workers.storage.results.store import ResultsStore, open_version
+from workers.browse.local_process import FileProcess, build_program_argument
+from workers.results.archive_import import import_archive
+from workers.results.builder import ResultsBuilder
+from workers.results.restoring import build_change_filter
+from workers.results.store import ResultsStore, open_version
+from workers.uploads import cleanup
 
 __all__ = ["executors_and_no_probe"]
 
@@ -302,7 +302,7 @@ def test_download_from_a_running_job_has_no_upload_and_names_what_it_lacks(lab, 
     executor = SimpleNamespace(
         open_terminal=lambda _, command: FileProcess(build_program_argument(command, root=str(work.parent)))
     )
-    monkeypatch.setattr("workers.streams.terminals.require_local_execution", lambda _: (executor, "1"))
+    monkeypatch.setattr("workers.exec.terminals.require_local_execution", lambda _: (executor, "1"))
     monkeypatch.setitem(NUMBERS.__dict__, "results_settle_s", 0.01)
     with (work / "out/half").open("wb", buffering=0) as half:
         half.write(b"\0")

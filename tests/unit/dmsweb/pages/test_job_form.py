@@ -13,15 +13,15 @@ import pytest
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.version.selectors import find_job_spec
+from deployments.ensemble.parse import parse_ensemble
+from deployments.formats.selection.browser import Query, answer_query
 from deployments.models import Allocation, Deployment
 from deployments.pages.form import folder_selection, rules
 from deployments.pages.form.draft import start_draft
-from deployments.spec.ensemble.parse import parse_ensemble
-from deployments.spec.formats.selection.browser import Query, answer_query
-from deployments.storage.files.services import get_upload_store
-from dmsweb.client.files.selection.upload import select_upload_files
-from dmsweb.client.script.script_run import ScriptOptions, ScriptRun
+from deployments.uploads.services import get_upload_store
+from deployments.versions.selectors import find_job_spec
+from dmsweb.client.scripts.script_run import ScriptOptions, ScriptRun
+from dmsweb.client.selection.upload import select_upload_files
 from dmsweb.client.single_task import DISK, SingleTask, render_ensemble
 from dmsweb.home import Home
 from node.models import Node, Onboarding

@@ -9,10 +9,10 @@ from django.urls import reverse
 
 from dmsweb.accounts.roles import assign_role
 from dmsweb.cli.help.table import spell_command, strip_noun
+from dmsweb.pages.wording.capitals import capitalize_unless_name
+from dmsweb.pages.wording.commands import PAGES, HintCommand, split_hint_commands
 from dmsweb.pages.wording.rendering import render_hint_html, render_hint_text
-from dmsweb.pages.wording.rules.capitals import capitalize_unless_name
-from dmsweb.pages.wording.rules.commands import PAGES, HintCommand, split_hint_commands
-from node.machine.rules.ledger import build_not_onboarded_refusal
+from node.machines.rules.ledger import build_not_onboarded_refusal
 from tests.support.web.hints import HOLE, SOURCE_PACKAGES, find_command_fault, list_user_texts
 
 pytestmark = pytest.mark.ci

@@ -8,7 +8,7 @@ from deployments.models import Deployment
 from dmsweb.accounts.roles import assign_role, save_role
 from dmsweb.accounts.services import create_login_link
 from dmsweb.accounts.token.services import create_api_token
-from node.machine.views import TAB_ICONS
+from node.machines.views import TAB_ICONS
 
 pytestmark = pytest.mark.ci
 

@@ -15,14 +15,14 @@ from django.utils import timezone
 
 from bench.array import LISTS
 from bench.crowd import add, add_array
+from deployments.arrays.pages.lines import ArrayLine
 from deployments.models import Allocation, Array, Deployment
-from deployments.pages.arrays.lines import ArrayLine
 from dmsweb.sockets.live import filter_allowed_groups
 from tests.support.deployments import factories
 from tests.support.results import store_results
 from tests.support.web.arrays import create_array, executors_and_no_probe, get_array_url
 from tests.support.web.deployment_form import NEW, SUMMARY, make_form_data
-from workers.streams.log.storage import store_log_pieces
+from workers.logs.storage import store_log_pieces
 
 __all__ = ["executors_and_no_probe"]
 

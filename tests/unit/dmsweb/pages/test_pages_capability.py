@@ -3,8 +3,8 @@
 import pytest
 from django.utils import timezone
 
-from node.capability.rules.benchmark import VERSION, compute_hardware_hash
 from node.models import BenchmarkRun, Node
+from node.profile.rules.benchmark import VERSION, compute_hardware_hash
 
 pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 

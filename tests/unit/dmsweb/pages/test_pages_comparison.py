@@ -12,25 +12,25 @@ from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
-from deployments.access.browse.services import FileBrowser
-from deployments.engine.advance import deployment_advance
-from deployments.models import Allocation, AllocationAttempt, MetricsSummary, ResultsVersion
-from deployments.pages.comparison import summaries
-from deployments.pages.comparison.rules.goals import choose_default_metric, guess_goal
-from deployments.pages.comparison.rules.parameters import (
+from deployments.browse.services import FileBrowser
+from deployments.comparisons import summaries
+from deployments.comparisons.rules.goals import choose_default_metric, guess_goal
+from deployments.comparisons.rules.parameters import (
     drop_repeated_parameters,
     keep_differences,
     list_parameters,
 )
-from deployments.spec.ensemble.workload.model import Workload
-from dmsweb.cli.deployment.overview import build_deployment_cells
+from deployments.engine.advance import deployment_advance
+from deployments.ensemble.workload.model import Workload
+from deployments.models import Allocation, AllocationAttempt, MetricsSummary, ResultsVersion
+from dmsweb.cli.deployments.overview import build_deployment_cells
 from node.workers.downtime import record_downtime
 from tests.support.deployments import factories
 from tests.support.deployments.arrays import ask
 from tests.support.results import store_results
 from tests.support.web.arrays import create_array, executors_and_no_probe, get_array_url
-from workers.remote import results as remote_results
-from workers.storage.results.retention import expire_fetched_versions
+from workers.results import remote as remote_results
+from workers.results.retention import expire_fetched_versions
 
 __all__ = ["executors_and_no_probe"]
 

@@ -14,13 +14,13 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
-from deployments.billing.cost.rules.signed_documents import Deed
-from deployments.billing.cost.rules.terms import Model
+from deployments.costs.rules.signed_documents import Deed
+from deployments.costs.rules.terms import Model
 from deployments.models import Budget, Charge, Contract, Statement
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.cost.budget import budget
-from dmsweb.cli.cost.contract import contract
-from dmsweb.cli.cost.statement import statement
+from dmsweb.cli.costs.budget import budget
+from dmsweb.cli.costs.contract import contract
+from dmsweb.cli.costs.statement import statement
 from node.actors.invocation import invoke
 from node.models import Notice, Peer
 from tests.support.deployments.billing import HOUR, PartnerSite, make_charged_span

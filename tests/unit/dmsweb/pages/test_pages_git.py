@@ -2,12 +2,12 @@
 
 import pytest
 
-from deployments.access.worker_interfaces import WORKER_INTERFACES
-from deployments.spec.ensemble.parse import parse_ensemble
+from deployments.ensemble.parse import parse_ensemble
+from deployments.worker_interfaces import WORKER_INTERFACES
 from tests.support.git_server import run_git, serve_repositories
-from workers.storage.files.git import fetch_git_commit
-from workers.storage.files.store import BundleStore
-from workers.storage.files.web import ALLOWED_VARIABLE
+from workers.uploads.git import fetch_git_commit
+from workers.uploads.store import BundleStore
+from workers.uploads.web import ALLOWED_VARIABLE
 
 pytestmark = pytest.mark.ci
 

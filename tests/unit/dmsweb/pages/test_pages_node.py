@@ -11,7 +11,7 @@ from capabilities.models import AuditEntry
 from capabilities.services import grant_capabilities
 from dmsweb.accounts.roles import assign_role
 from dmsweb.accounts.token.services import create_api_token
-from node.machine.services.hardware import record_external_containers
+from node.machines.services.hardware import record_external_containers
 from node.models import (
     ForeignContainer,
     Node,

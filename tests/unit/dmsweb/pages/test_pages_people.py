@@ -3,7 +3,7 @@
 import pytest
 
 from capabilities.people.models import Membership, Organisation, Team, TeamMembership
-from deployments.placement.quota.services import set_quota
+from deployments.quotas.services import set_quota
 from dmsweb.accounts.models import User
 from dmsweb.accounts.roles import assign_role, get_role, get_role_name, save_role
 from dmsweb.accounts.services import list_accounts

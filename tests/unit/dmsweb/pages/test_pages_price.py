@@ -5,9 +5,9 @@ import json
 import pytest
 
 from capabilities.rules.refusal import Refusal
+from deployments.allocations.rules.assignments import ExecutionEnd
+from deployments.allocations.services.reports import record_allocation_end
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.allocation.rules.assignments import ExecutionEnd
-from deployments.lifecycle.allocation.services.reports import record_allocation_end
 from deployments.models import Bid, Deployment, PriceLimit
 from node.actors.invocation import invoke
 from node.models import Node

@@ -11,9 +11,9 @@ from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from capabilities.models import Identity
+from deployments.bids.rules.request import RequestedEnsemble
+from deployments.bids.selectors import derive_bid_outcome
 from deployments.models import Bid, BidRequest, Deployment
-from deployments.placement.bids.rules.request import RequestedEnsemble
-from deployments.placement.bids.selectors import derive_bid_outcome
 from deployments.remote.services.received_requests import RECEIVED_REQUESTS_GROUP, respond_to_bid_request
 from node.models import Node, Peer
 from node.outside import OUTSIDE

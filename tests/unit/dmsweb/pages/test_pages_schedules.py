@@ -8,10 +8,10 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
 from deployments.models import Deployment, Schedule
-from deployments.operations.schedule.rules import DueRun
-from deployments.operations.schedule.runs import create_schedule_runs
 from deployments.rules.states import RunState
-from deployments.statements.schedule_runs import PreviousRunUnfinished
+from deployments.schedules.rules import DueRun
+from deployments.schedules.runs import create_schedule_runs
+from deployments.schedules.statements import PreviousRunUnfinished
 from tests.support.deployments import factories
 
 pytestmark = [pytest.mark.ci, pytest.mark.django_db(databases="__all__")]

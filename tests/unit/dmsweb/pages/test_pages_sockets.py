@@ -8,7 +8,7 @@ from asgiref.sync import sync_to_async
 from channels.layers import get_channel_layer
 
 from capabilities.config.numbers import NUMBERS
-from deployments.access.worker_interfaces import WORKER_INTERFACES
+from deployments.worker_interfaces import WORKER_INTERFACES
 from dmsweb.asgi import application
 from dmsweb.sockets.live import PAGES
 from node.pages import live

@@ -10,9 +10,9 @@ from capabilities.rules.statements import PlainText
 from deployments.engine.advance import deployment_advance
 from deployments.models import AllocationSample, Deployment
 from deployments.pages.rules.load import ReplicaReading, compute_service_load
-from deployments.pages.rules.text_diff import compute_text_difference
 from deployments.rules.events import EventKind
 from deployments.services.timeline import record_timeline_event
+from deployments.updates.rules.text_diff import compute_text_difference
 from node.actors import invocation
 from node.models import Onboarding
 from node.outside import OUTSIDE

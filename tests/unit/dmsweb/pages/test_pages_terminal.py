@@ -7,7 +7,7 @@ from django.utils import timezone
 
 from capabilities.models import Token
 from capabilities.services import revoke_issued_token
-from deployments.access.exec.services import EXEC
+from deployments.exec.services import EXEC
 from deployments.models import Allocation
 from node.models import Node
 from tests.support.rows import create_instance_row

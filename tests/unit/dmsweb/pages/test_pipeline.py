@@ -2,8 +2,8 @@
 
 import pytest
 
+from deployments.chains.views import STEPS_MAX, load_pipeline
 from deployments.models import Wait
-from deployments.pages.pipeline import STEPS_MAX, load_pipeline
 from tests.support.deployments.arrays import ask
 from tests.support.web.arrays import create_array, executors_and_no_probe, get_array_url
 from tests.support.web.deployments import submit_job

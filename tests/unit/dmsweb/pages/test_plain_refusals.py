@@ -10,7 +10,7 @@ from node.actors import invocation
 from node.actors.registry import REGISTRY
 from node.actors.rules.parsing import parse_request
 from node.actors.rules.validation_errors import PATTERN_DESCRIPTIONS
-from node.machine.rules.quantities import parse_bytes
+from node.machines.rules.quantities import parse_bytes
 
 WRONG_VALUES = (None, True, -1.5, "no good!\n", [], [None], [{"a": True}], {"a": None})
 PYTHON = re.compile(

@@ -7,15 +7,16 @@ import pytest
 from django.utils import timezone
 
 from capabilities.rules.statements import PlainText
+from deployments.compose import compose_fields
+from deployments.compose.translation import translate_compose
 from deployments.engine.advance import deployment_advance
+from deployments.jobs.rules.timeline_text import describe_job_event, describe_job_events
 from deployments.models import Deployment
 from deployments.pages.rules.compose_help import FILE_KEYS, SERVICE_KEYS
-from deployments.pages.rules.job_timeline import describe_job_event, describe_job_events
-from deployments.pages.rules.repetitions import drop_repeated_events
+from deployments.results.statements import ResultsStored
 from deployments.rules.events import EventKind
 from deployments.rules.failures import Cause
-from deployments.spec.translate import compose_fields
-from deployments.spec.translate.compose import translate_compose
+from deployments.rules.repetitions import drop_repeated_events
 from deployments.statements import absences
 from deployments.statements.attempts import AttemptFailed, ServicePending, ServiceStarted
 from deployments.statements.failures import (
@@ -27,9 +28,8 @@ from deployments.statements.failures import (
 from deployments.statements.pauses import DeploymentPaused
 from deployments.statements.replacement import ServicesRetired, VersionChanged
 from deployments.statements.requests import DeploymentStartRequested
-from deployments.statements.results import ResultsStored
 from deployments.statements.status import Stopping
-from dmsweb.cli.deployment.timeline import ReceivedEvent, describe_received_job_events
+from dmsweb.cli.deployments.timeline import ReceivedEvent, describe_received_job_events
 from node.models import Node
 from node.outside import OUTSIDE
 from tests.support.deployments import factories

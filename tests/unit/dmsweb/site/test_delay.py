@@ -9,9 +9,9 @@ from django.utils import timezone
 
 from dmsweb.home import Home
 from dmsweb.launch import control
-from node.alarm.services import notify_if_site_late
 from node.models import Node
-from node.notice.models import Notice
+from node.notices.alarms import notify_if_site_late
+from node.notices.models import Notice
 from node.status.metrics import render_prometheus_metrics
 from node.workers import delay
 from node.workers.locks import try_lock_file

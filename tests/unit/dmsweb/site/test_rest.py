@@ -22,8 +22,8 @@ from node.workers.locks import try_lock_file
 from tests.support.node.hardware import make_node
 from tests.support.web.generated_requests import block_outside_access, create_rows_of_every_kind
 from workers.executors.base import ExecutorError
-from workers.network.firewall.firewall import FirewallFindings
-from workers.network.firewall.watch import FirewallWatch
+from workers.firewall.firewall import FirewallFindings
+from workers.firewall.watch import FirewallWatch
 from workers.runtime.periodic import (
     PAUSE_HEADER,
     SENT_HEADER,

@@ -17,11 +17,11 @@ from capabilities.models import AuditEntry, Token
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.statements import PlainText
 from capabilities.services import revoke_issued_token
-from deployments.access.exec.rules import SshCommand
-from deployments.access.exec.services import EXEC, close_exec_session, create_exec_session, open_exec_session
-from deployments.access.worker_interfaces import ExecCommand, OpenFailedError
+from deployments.exec.rules import SshCommand
+from deployments.exec.services import EXEC, close_exec_session, create_exec_session, open_exec_session
 from deployments.models import Allocation, ExecSession, SshLogin
 from deployments.services.stop import request_deployment_stop
+from deployments.worker_interfaces import ExecCommand, OpenFailedError
 from dmsweb.accounts.models import ApiToken
 from dmsweb.accounts.services import set_user_active, set_user_password
 from dmsweb.accounts.token.services import create_api_token, revoke_api_token
@@ -32,8 +32,8 @@ from node.actors.invocation import invoke
 from tests.support.services import wait_for
 from tests.support.web.exec_socket import FakeTerminalSource, create_running_instance, receive_message
 from tests.support.web.socket_client import PATIENCE_S, Socket, format_cookies
-from workers.streams import terminals
-from workers.streams.ssh_logins import end_revoked_ssh_logins
+from workers.exec import terminals
+from workers.exec.ssh_logins import end_revoked_ssh_logins
 
 pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True), pytest.mark.asyncio]
 SSH = list(SshCommand("train").argv)

@@ -7,7 +7,7 @@ import pytest
 from node.actors import invocation
 from node.actors.rules.handle import Handle
 from node.models import NodeEvent, Peer
-from node.notice.models import Notice
+from node.notices.models import Notice
 from node.peers.services import endings
 from tests.support.node.fake_site import FakeSite, make_reachable
 from tests.support.node.invitations import accept_invitation, create_invitation, invoke

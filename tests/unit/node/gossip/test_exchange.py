@@ -17,8 +17,8 @@ from capabilities.selectors import get_site_context
 from capabilities.token.revocations import accept_revocations
 from capabilities.token.rules.tokens import Token, TokenList, issue_revocation
 from capabilities.token.services import renew_grant
-from deployments.placement.bids.services.rounds import REQUEST
-from deployments.remote.lending.selectors import list_borrowing_sites
+from deployments.bids.services.rounds import REQUEST
+from deployments.lending.selectors import list_borrowing_sites
 from node.actors.actor import get_local_actor
 from node.gossip.messages import GOSSIP, GossipResponse
 from node.gossip.rules.records import SignedRecord, SiteRecord

@@ -8,7 +8,7 @@ import pytest
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.actors.rules.handle import Handle
-from node.network.admission import HELLO, REVOCATION
+from node.p2p.admission import HELLO, REVOCATION
 from node.peers.services import broadcasts
 from node.peers.services.broadcasts import gather_broadcast_replies
 from tests.support.node.fake_p2p_host import FakeP2pHost, install_fake_host

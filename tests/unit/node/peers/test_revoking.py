@@ -16,13 +16,13 @@ from capabilities.token.revocations import accept_revocations
 from capabilities.token.rules.tokens import Token, TokenList, issue_revocation
 from node.actors import invocation
 from node.actors.rules.envelope import Envelope
-from node.network.admission import REVOCATION, AdmissionLimits, GossipAdmission, GossipVerdict
 from node.outside import OUTSIDE
+from node.p2p.admission import REVOCATION, AdmissionLimits, GossipAdmission, GossipVerdict
 from node.peers.services import revocations as revoking
 from node.peers.services.outgoing import REVOKE
 from tests.support.node.fake_site import FakeSite
 from tests.support.node.messaging import Sender, create_local_site, parse_reply
-from workers.p2p.loop.broadcasts.envelopes import BroadcastInspector
+from workers.p2p.loop.broadcast_envelopes import BroadcastInspector
 from workers.p2p.site import SiteCalls
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])

@@ -6,8 +6,8 @@ import pytest
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from node.machine.rules.resources import Resources
-from node.machine.services.capacity import CapacityChecker
+from node.machines.rules.resources import Resources
+from node.machines.services.capacity import CapacityChecker
 from node.models import Node, NodeEvent
 from node.peers.services.hello import GREET
 from node.workers.selectors import compute_node_state, find_absence_start

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from deployments.access.worker_interfaces import ExecCommand
+from deployments.worker_interfaces import ExecCommand
 from tests.support.executors.docker_requests import make_request
 from workers.executors.base import ExecutorError
 from workers.executors.vm.agent import AgentCommand, GuestAgent

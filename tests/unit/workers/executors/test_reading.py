@@ -15,13 +15,13 @@ from unittest import mock
 import pytest
 
 from capabilities.config.numbers import NUMBERS
-from deployments.access.logs.cursor import Cursor
-from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import LogPiece
+from deployments.logs.rules.cursor import Cursor
+from deployments.logs.rules.query import LogQuery
+from deployments.logs.rules.text import LogPiece
 from workers.executors.process import logs
 from workers.executors.rotating_log import RotatingLog
-from workers.streams.log import files as logfiles
-from workers.streams.log import reader
+from workers.logs import files as logfiles
+from workers.logs import reader
 
 
 class Written:

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from capabilities.config.numbers import NUMBERS
-from deployments.spec.ensemble.workload.model import Workload
+from deployments.ensemble.workload.model import Workload
 from workers.images import logins
 from workers.images.logins import RegistryAuth, find_workload_login, load_operator_login
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from workers.executors.docker.engine import API_TESTED, choose_api_version
+from workers.docker.engine import API_TESTED, choose_api_version
 from workers.images.engine_requests import parse_engine_event
 
 

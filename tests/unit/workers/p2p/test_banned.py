@@ -10,14 +10,14 @@ pytest.importorskip("libp2p")
 
 from capabilities.rules.refusal import Refusal
 from node.actors.rules.envelope import Envelope
-from node.network.scores import PeerScores, ScoreEvent
+from node.p2p.scores import PeerScores, ScoreEvent
 from node.peers.rules.delivery import Unreachable
 from tests.support.node.p2p_hosts import RunningHost, run_hosts
 from tests.support.services import wait_for
 from workers.p2p.loop.outside import SiteResponse, WantedPeer
 from workers.p2p.loop.storage import save_peer_scores
 
-links = pytest.importorskip("workers.p2p.loop.connections.links")
+links = pytest.importorskip("workers.p2p.loop.links")
 pytestmark = [pytest.mark.ci, pytest.mark.xdist_group("libp2p"), pytest.mark.usefixtures("short_intervals")]
 
 

@@ -20,7 +20,7 @@ from tests.support.node.p2p_hosts import run_hosts
 from tests.support.services import wait_for
 from tests.support.site import ROOT
 
-gossip = pytest.importorskip("workers.p2p.loop.broadcasts.gossip")
+gossip = pytest.importorskip("workers.p2p.loop.gossip")
 pytestmark = [pytest.mark.release, pytest.mark.xdist_group("libp2p")]
 FLOOD_S, MEMORY_MIB = 20.0 if is_soak() else 8.0, 128
 

@@ -9,7 +9,7 @@ pytest.importorskip("libp2p")
 
 
 from node.actors.rules.envelope import Envelope
-from node.network.scores import PeerScore, PeerScores, ScoreEvent
+from node.p2p.scores import PeerScore, PeerScores, ScoreEvent
 from node.peers.rules.delivery import Unreachable
 from tests.support.node.p2p_hosts import disable_neighbour_search, is_gossiping, run_hosts
 from tests.support.services import wait_for

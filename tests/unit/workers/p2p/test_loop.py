@@ -37,8 +37,8 @@ from workers.p2p.loop.outside import WantedPeer
 basic_host = pytest.importorskip("libp2p.host.basic_host")
 StreamFailure = pytest.importorskip("libp2p.host.exceptions").StreamFailure
 main = pytest.importorskip("workers.p2p.loop.main")
-dialer = pytest.importorskip("workers.p2p.loop.connections.dialer")
-links = pytest.importorskip("workers.p2p.loop.connections.links")
+dialer = pytest.importorskip("workers.p2p.loop.dialer")
+links = pytest.importorskip("workers.p2p.loop.links")
 pytestmark = [pytest.mark.ci, pytest.mark.xdist_group("libp2p"), pytest.mark.usefixtures("short_intervals")]
 QUIC, TCP = 1, 0
 

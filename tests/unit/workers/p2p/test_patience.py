@@ -14,8 +14,8 @@ from trio.testing import MockClock
 from capabilities.key.rules.keys import PrivateKey
 from node.peers.rules.delivery import Unreachable
 
-links = pytest.importorskip("workers.p2p.loop.connections.links")
-patience = pytest.importorskip("workers.p2p.loop.connections.timeouts")
+links = pytest.importorskip("workers.p2p.loop.links")
+patience = pytest.importorskip("workers.p2p.loop.timeouts")
 
 
 def passes_until_over(seconds: float, *, each_s: float) -> int:

@@ -11,7 +11,7 @@ from node.actors.rules.envelope import Envelope
 from tests.support.node.p2p_hosts import RunningHost, is_gossiping, run_hosts
 from tests.support.services import wait_for
 
-replying = pytest.importorskip("workers.p2p.loop.broadcasts.replies")
+replying = pytest.importorskip("workers.p2p.loop.broadcast_replies")
 pytestmark = [pytest.mark.ci, pytest.mark.xdist_group("libp2p"), pytest.mark.usefixtures("short_intervals")]
 
 

@@ -18,9 +18,9 @@ from tests.support.node.p2p_hosts import record_results, run_hosts
 from tests.support.services import wait_for
 
 yamux = pytest.importorskip("libp2p.stream_muxer.yamux.yamux")
-links = pytest.importorskip("workers.p2p.loop.connections.links")
+links = pytest.importorskip("workers.p2p.loop.links")
 main = pytest.importorskip("workers.p2p.loop.main")
-streams = pytest.importorskip("workers.p2p.loop.connections.streams")
+streams = pytest.importorskip("workers.p2p.loop.streams")
 pytestmark = [pytest.mark.ci, pytest.mark.xdist_group("libp2p"), pytest.mark.usefixtures("short_intervals")]
 
 

@@ -11,9 +11,9 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from node.network.admission import DEPLOYMENT, HELLO, REVOCATION, STATUS
+from node.p2p.admission import DEPLOYMENT, HELLO, REVOCATION, STATUS
 from tests.support.services import PATIENCE_S, wait_for
-from workers.p2p.loop.broadcasts.gossip import TopicQueues
+from workers.p2p.loop.gossip import TopicQueues
 from workers.p2p.site import PacedCall
 
 

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from node.capability.rules import benchmark
-from node.capability.rules.benchmark import FIGURE_LABELS
+from node.profile.rules import benchmark
+from node.profile.rules.benchmark import FIGURE_LABELS
 from workers.probes import gpu_copies
 from workers.probes.benchmark import benchmark_machine
 

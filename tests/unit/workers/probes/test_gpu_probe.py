@@ -12,13 +12,13 @@ import psutil
 import pynvml
 import pytest
 
-from node.machine.rules.engines import EngineTraits
-from node.machine.rules.gpus import Gpu
-from node.machine.rules.hardware import GpuUse
+from node.machines.rules.engines import EngineTraits
+from node.machines.rules.gpus import Gpu
+from node.machines.rules.hardware import GpuUse
 from tests.support.gpus.fake_nvml import GIB, FakeNvml
+from workers.docker import nvidia
+from workers.docker.gpu import build_gpu_options, choose_gpu_options
 from workers.executors.base import ExecutorError
-from workers.executors.docker import nvidia
-from workers.executors.docker.gpu import build_gpu_options, choose_gpu_options
 from workers.probes.gpu import list_gpu_uses
 
 

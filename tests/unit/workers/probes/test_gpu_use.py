@@ -5,7 +5,7 @@ A contract test: the names that the stand-in adds are checked against the real `
 
 import pynvml
 
-from node.machine.rules.gpus import Gpu
+from node.machines.rules.gpus import Gpu
 from tests.support.gpus.fake_nvml import GIB, HELD, BusyNvml, FakeNvml
 from workers.probes.gpu_use import take_gpu_snapshot
 

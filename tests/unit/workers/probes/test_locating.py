@@ -7,14 +7,14 @@ import pytest
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
-from deployments.placement.bids.rules.request import RequestedNode
-from deployments.placement.bids.services.bid_terms import Bidder
-from deployments.placement.bids.services.bidding import list_location_mismatches
+from deployments.bids.rules.request import RequestedNode
+from deployments.bids.services.bid_terms import Bidder
+from deployments.bids.services.bidding import list_location_mismatches
 from node.actors import invocation
-from node.capability.services import describe_location_source, find_node_coordinates, place_of
-from node.machine.services.capacity import CapacityChecker
+from node.machines.services.capacity import CapacityChecker
 from node.models import NetworkHost, Node, NodeEvent
 from node.outside import OUTSIDE
+from node.profile.services import describe_location_source, find_node_coordinates, place_of
 from tests.support.mmdb import write_database
 from tests.support.node.messaging import create_local_site
 from workers.probes import geoip

@@ -11,7 +11,7 @@ import pytest
 
 from capabilities.rules.full_disk import record_engine_roots
 from dmsweb.home import Home
-from node.machine.rules.hardware import HardwareFacts, MachineUsage
+from node.machines.rules.hardware import HardwareFacts, MachineUsage
 from tests.support.services import find_free_port
 from workers.probes import MachineProbe, cgroup, cpu, machine, ports
 from workers.probes.network import detect_own_address, is_port_busy

@@ -5,10 +5,10 @@ from types import SimpleNamespace
 import pytest
 from django.utils import timezone
 
+from deployments.allocations.rules.assignments import DesiredAction
+from deployments.allocations.services.assignments import list_node_assignments
 from deployments.engine.advance import deployment_advance
 from deployments.engine.desired_state import set_grace_period
-from deployments.lifecycle.allocation.rules.assignments import DesiredAction
-from deployments.lifecycle.allocation.services.assignments import list_node_assignments
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from tests.support import runner as run

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from deployments.spec.ensemble.model import ExpectedResponse, HealthcheckSpec
+from deployments.ensemble.model import ExpectedResponse, HealthcheckSpec
 from tests.support.examples import count_examples
 from tests.support.require import ROOT, require
 from workers.runner.health import checks as module

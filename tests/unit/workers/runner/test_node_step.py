@@ -9,7 +9,7 @@ from datetime import UTC, datetime, timedelta
 from hypothesis import given
 from hypothesis import strategies as st
 
-from deployments.lifecycle.allocation.rules.assignments import Assignment, DesiredAction
+from deployments.allocations.rules.assignments import Assignment, DesiredAction
 from tests.support.require import ROOT
 from workers.runner.reconcile import ActionKind, NodeAction, NodeState, reconcile_node
 

@@ -8,7 +8,7 @@ import pytest
 
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, AllocationSample
-from node.machine.services.ledger import ledger
+from node.machines.services.ledger import ledger
 from node.models import Node
 from tests.support.deployments import factories
 from tests.support.gpus.fake_nvml import HELD, BusyNvml

@@ -9,7 +9,7 @@ from django.db import OperationalError
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat, record_lost_nodes
+from deployments.machines.loss import handle_node_heartbeat, record_lost_nodes
 from deployments.models import Allocation
 from node.models import Node
 from node.workers.selectors import NODE_LOST_TIMEOUT

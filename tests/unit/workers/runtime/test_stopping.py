@@ -17,29 +17,29 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.rules.refusal import Refusal
+from deployments.bids.services.rounds import list_uncollected_rounds
 from deployments.models import BidRequest, Part
-from deployments.placement.bids.services.rounds import list_uncollected_rounds
 from deployments.remote.services.parts import list_due_parts
 from node.actors import actor
 from node.actors.rules.mailbox import Mailbox
-from node.capability import benchmark
 from node.models import BenchmarkRun, Outgoing, Peer
 from node.outside import OUTSIDE
 from node.peers.services import outgoing
+from node.profile import benchmark
 from node.workers.stopping import STOPPING, Interrupted, raise_if_stopping, signal_worker_stop
 from tests.support.deployments import factories
 from tests.support.node.hardware import FixedProbe
 from workers.probes import benchmark as probes
-from workers.storage.files.downloads import ensure_downloaded
-from workers.storage.files.store import BundleStore
-from workers.storage.files.web import ALLOWED_VARIABLE
-from workers.storage.volume.folders import (
+from workers.tasks import sites
+from workers.uploads.downloads import ensure_downloaded
+from workers.uploads.store import BundleStore
+from workers.uploads.web import ALLOWED_VARIABLE
+from workers.volumes.folders import (
     lock_new_volumes,
     measure_folder_bytes,
     prepare_volume_mounts,
     set_volume_folder_aside,
 )
-from workers.tasks import sites
 
 WAIT_S = 30
 

@@ -15,14 +15,14 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from deployments.access.logs.query import LogQuery
+from deployments.app_templates.folder import edit_template_folder, fetch_template_folder
+from deployments.formats.bundle import FILES_VOLUME
+from deployments.logs.rules.query import LogQuery
 from deployments.models import Allocation
-from deployments.spec.formats.bundle import FILES_VOLUME
-from deployments.spec.formats.results import AttemptResults
-from deployments.spec.template.folder import edit_template_folder, fetch_template_folder
-from deployments.storage.results.versions import record_results
+from deployments.results.rules.descriptions import AttemptResults
+from deployments.results.versions import record_results
 from dmsweb.backup.rows import list_storage_omissions, mark_rows_without_files
-from dmsweb.client.files.scan import scan_into_bundle
+from dmsweb.client.uploads.scan import scan_into_bundle
 from dmsweb.home import Home
 from node.models import Node, SiteStorage, StoredFile
 from node.storage.rules import StorageKind, StorageLocation, parse_storage_address
@@ -34,19 +34,19 @@ from tests.support.archives import make_archive
 from tests.support.backups import S3_KEYS, serve_s3_bucket
 from tests.support.results import build_version, pack_files, read_files
 from tests.support.rows import create_deployment_row, create_instance_row
-from workers.remote.results import AllocationResults
-from workers.storage.dataset.store import DatasetStore
-from workers.storage.files.store import BundleStore, MissingChunkError
-from workers.storage.files.trees import ensure_bundle_tree
-from workers.storage.results.store import ResultsStore
-from workers.storage.site import objects
-from workers.storage.site.folder import FolderStorage
-from workers.storage.site.maintenance import maintain_site_storage
-from workers.storage.volume.folders import set_volume_folder_aside
-from workers.streams.log.retention import enforce_log_retention, remove_deployment_folder
-from workers.streams.log.source import AllocationLogs
-from workers.streams.log.storage import RESULTS_ARCHIVE, store_log_pieces
+from workers.datasets.store import DatasetStore
+from workers.logs.retention import enforce_log_retention, remove_deployment_folder
+from workers.logs.source import AllocationLogs
+from workers.logs.storage import RESULTS_ARCHIVE, store_log_pieces
+from workers.results.remote import AllocationResults
+from workers.results.store import ResultsStore
+from workers.storage import objects
+from workers.storage.folder import FolderStorage
+from workers.storage.maintenance import maintain_site_storage
 from workers.tasks.storage import convert_results
+from workers.uploads.store import BundleStore, MissingChunkError
+from workers.uploads.trees import ensure_bundle_tree
+from workers.volumes.folders import set_volume_folder_aside
 
 pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 OWNER = "did:key:owner"

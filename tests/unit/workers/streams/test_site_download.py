@@ -18,13 +18,13 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.statements import PlainText
 from capabilities.services import ensure_peer_identity
+from deployments.lending.transfer_rate import GuestRateLimit
 from deployments.models import Allocation, Job
-from deployments.remote.lending.transfer_rate import GuestRateLimit
 from deployments.remote.services.grants import grant_ensemble_access, revoke_ensemble_access
+from deployments.results.views import build_results_response
 from deployments.rules.progress import Progress, ProgressKind
-from deployments.storage.files import site_downloads
-from deployments.storage.files.services import get_upload_store
-from deployments.storage.results.views import build_results_response
+from deployments.uploads import site_downloads
+from deployments.uploads.services import get_upload_store
 from dmsweb.sockets import download
 from dmsweb.sockets.urls import peer_site_urlpatterns
 from node.actors.dispatch import get_behavior, run_and_audit_handler
@@ -37,12 +37,12 @@ from tests.support.node.remote_logs import here, row, there
 from tests.support.rows import make_spec_document
 from tests.support.services import wait_for
 from tests.support.storage.file_store import upload_folder
-from workers.storage.files import fetcher
-from workers.storage.files.inputs import fetch_bundle_and_run
-from workers.storage.files.sources import OrchestratorSource
-from workers.storage.files.store import BundleStore
-from workers.storage.files.trees import ensure_bundle_tree
 from workers.streams import site_download
+from workers.uploads import fetcher
+from workers.uploads.inputs import fetch_bundle_and_run
+from workers.uploads.sources import OrchestratorSource
+from workers.uploads.store import BundleStore
+from workers.uploads.trees import ensure_bundle_tree
 
 __all__ = ["here", "row", "there"]
 pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]

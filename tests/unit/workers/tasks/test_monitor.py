@@ -7,8 +7,8 @@ import pytest
 from celery import current_app
 from django.utils import timezone
 
-from node.machine.rules.resources import Resources
-from node.machine.services.ledger import LedgerItem, commit
+from node.machines.rules.resources import Resources
+from node.machines.services.ledger import LedgerItem, commit
 from node.models import Node, Reservation, SeenNonce, UsageSample
 from node.outside import OUTSIDE
 from tests.support.node.hardware import GIB, FixedProbe, make_node

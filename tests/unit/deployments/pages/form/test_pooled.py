@@ -10,11 +10,11 @@ from django.core.cache import cache
 from django.test import Client
 
 from capabilities.rules.refusal import Refusal
+from deployments.consent.selectors import list_accepted_sites
 from deployments.models import Array, Deployment, Schedule
 from deployments.pages.form import recent_bids
 from deployments.pages.form.draft import find_site_template
 from deployments.pages.form.rules import Fit
-from deployments.placement.consent.selectors import list_accepted_sites
 from dmsweb.accounts.services import create_user
 from node.models import Peer
 from tests.support.deployments.factories import make_allocation, make_ensemble

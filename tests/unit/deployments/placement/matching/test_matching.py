@@ -11,6 +11,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from capabilities.config.numbers import NUMBERS
+from deployments.ensemble.model import EdgeSpec
+from deployments.placement.choice import explain_conflict
 from deployments.placement.matching import (
     TERMS,
     WEIGHTS,
@@ -28,8 +30,6 @@ from deployments.placement.matching import (
     solve_placement,
 )
 from deployments.placement.matching.links import LIGHT_KM_MS, compute_distance_km
-from deployments.placement.services.choice import explain_conflict
-from deployments.spec.ensemble.model import EdgeSpec
 
 BERLIN, TOKYO, SYDNEY = (52.52, 13.41), (35.68, 139.69), (-33.87, 151.21)
 

@@ -1,1 +1,0 @@
-"""The ways to running work: ports, terminals, logs, files, shares, and its private network."""

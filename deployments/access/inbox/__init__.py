@@ -1,1 +1,0 @@
-"""Messages to allocations: what each of them answers."""

@@ -1,1 +1,0 @@
-"""Connections of people to the ports of their allocations."""

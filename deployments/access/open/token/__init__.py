@@ -1,1 +1,0 @@
-"""Tokens with which programs reach one private service."""

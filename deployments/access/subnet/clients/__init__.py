@@ -1,1 +1,0 @@
-"""The computers of people that join a deployment's private network with a WireGuard configuration."""

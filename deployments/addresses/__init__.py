@@ -1,0 +1,1 @@
+"""Ports and web addresses of services: connections, publishing and tokens."""

@@ -1,0 +1,1 @@
+"""Which options need an allowance, and the two sets of rights."""

@@ -1,1 +1,0 @@
-"""The resources that work has used, and their cost."""

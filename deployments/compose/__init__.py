@@ -1,0 +1,1 @@
+"""Translates compose files into ensembles. Begin with `translation`."""

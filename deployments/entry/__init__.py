@@ -1,1 +1,0 @@
-"""The entry points of lower topics that need the engine or a higher topic."""

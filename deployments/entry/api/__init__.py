@@ -1,1 +1,0 @@
-"""REST resources that serve several topics at once."""

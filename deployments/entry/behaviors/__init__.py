@@ -1,1 +1,0 @@
-"""Behaviors of allocations, plans, secrets and other sites."""

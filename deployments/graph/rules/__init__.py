@@ -1,0 +1,1 @@
+"""The labels and the drawing of a graph."""

@@ -1,0 +1,1 @@
+"""A job's periods, progress and use, without the database."""

@@ -1,0 +1,92 @@
+"""Behaviors of lending. Their paths lie below onboarding: who makes an offer may also pause it."""
+
+from datetime import timedelta
+
+from capabilities.rules.refusal import Refusal
+from deployments.lending.caches import clear_guest_caches
+from deployments.lending.leftovers import (
+    describe_leftovers,
+    remove_leftovers,
+    require_ended_site,
+    require_guest_site,
+)
+from deployments.lending.messages import (
+    ClearCachesRequest,
+    ClearedCaches,
+    Leftovers,
+    LendingCleanRequest,
+    LendingPauseRequest,
+    LendingResponse,
+)
+from deployments.lending.selectors import load_lending_status
+from deployments.lending.services import pause_lending, resume_lending
+from node.actors.registry import Call, behavior
+from node.actors.rules.message import Empty
+from node.actors.rules.phrases import ConditionalPhrase
+from node.selectors import node_named
+
+STATUS = "/dms/node/onboarding/lending/status"
+PAUSE = "/dms/node/onboarding/lending/pause"
+CLEAN = "/dms/node/onboarding/lending/clean"
+CLEAR_CACHES = "/dms/node/onboarding/lending/caches/clear"
+
+
+@behavior(STATUS, request=Empty, response=LendingResponse)
+def lending_status(call: Call, request: Empty) -> LendingResponse:
+    """Return what runs on this site's machines for other sites, against what the machines offer."""
+    return load_lending_status(call.invoker)
+
+
+@behavior(
+    PAUSE,
+    request=LendingPauseRequest,
+    response=LendingResponse,
+    changes=True,
+    audit=ConditionalPhrase("Pause", True, "pause lending", "resume lending"),
+)
+def set_lending_paused(call: Call, request: LendingPauseRequest) -> LendingResponse:
+    """Take no new work from other sites, or take it again. Work of this site's own people is not affected."""
+    node = node_named(request.node) if request.node else None
+    if request.pause:
+        until = call.now + timedelta(seconds=request.for_s) if request.for_s else None
+        pause_lending(call.invoker, call.now, node=node, until=until, evicts=request.now)
+    elif request.now or request.for_s:
+        raise Refusal(
+            "invalid_request", "Now and ForSeconds describe a pause", hint="leave them out to resume"
+        )
+    else:
+        resume_lending(call.invoker, call.now, node=node)
+    return load_lending_status(call.invoker)
+
+
+@behavior(
+    CLEAN,
+    request=LendingCleanRequest,
+    response=Leftovers,
+    changes=True,
+    audit=ConditionalPhrase(
+        "DryRun", False, "list what {Site:site} has left", "remove what {Site:site} has left"
+    ),
+)
+def clean_up_after_site(call: Call, request: LendingCleanRequest) -> Leftovers:
+    """Remove all that a site whose agreement has ended has left on this site's machines, and return its names."""
+    site = require_ended_site(request.site)
+    leftovers = describe_leftovers(site)
+    if not request.dry_run:
+        remove_leftovers(site, call.invoker)
+    return leftovers
+
+
+@behavior(
+    CLEAR_CACHES,
+    request=ClearCachesRequest,
+    response=ClearedCaches,
+    changes=True,
+    audit="clear the caches of guests[ from {Site:site}][ on {Node}]",
+)
+def clear_caches(call: Call, request: ClearCachesRequest) -> ClearedCaches:
+    """Clear the caches that the people of other sites have here, except those that running jobs use."""
+    return clear_guest_caches(
+        site=require_guest_site(request.site) if request.site else None,
+        node=node_named(request.node) if request.node else None,
+    )

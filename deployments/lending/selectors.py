@@ -1,0 +1,184 @@
+"""Reads what runs on this site's machines for other sites, and what they have held in the last days."""
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Sequence
+from datetime import UTC, date, datetime, time, timedelta
+from uuid import UUID
+
+from django.db.models import Q, Sum
+from django.db.models.functions import TruncDate
+from django.utils import timezone
+
+from capabilities.models import Identity
+from capabilities.token.rules.chains import implies
+from deployments.bids.services.rounds import REQUEST
+from deployments.lending.disk import list_site_disks, sum_stored_bytes_by_node
+from deployments.lending.messages import Amount, LendingResponse, LentMachine, LentWork, SleepingWork
+from deployments.lending.pauses import list_pauses
+from deployments.lending.ports import list_guest_ports
+from deployments.models import Allocation, Deployment, Job, LendingPause, UsageHour
+from deployments.models.allocation import AWAITS_RESUME
+from deployments.models.deployment import PAUSED
+from deployments.rules import states
+from deployments.selectors import allocations_visible_to
+from deployments.usage.services import compute_uncounted_usage
+from node.machines.rules.resources import Resources, sum_resource_amounts
+from node.machines.services.kept_containers import list_counted_kept_containers
+from node.models import Node, Onboarding, Peer, Reservation
+from node.peers.selectors.agreements import load_peer_agreements
+from node.peers.selectors.names import SiteNames
+from node.profile.rules.preferences import is_interruptible
+from node.profile.services import find_node_rates
+from node.selectors import read_row_resources
+from node.volumes.models import Volume
+
+INSTANCES_SHOWN = 1000
+MS_AN_HOUR = 3_600_000
+PEER = Identity.Kind.PEER
+
+
+def load_lending_status(viewer: Identity) -> LendingResponse:
+    """Return the state of lending, with the work that the viewer may see."""
+    pauses, work, names = list_pauses(timezone.now()), _list_lent_work(viewer), SiteNames()
+    machines = _list_lent_machines(pauses)
+    machine_wide = (pause for pause in pauses if not pause.gpu)
+    site_wide = (
+        pause for pause in machine_wide if all(pause.covers(UUID(machine.id)) for machine in machines)
+    )
+    pause = next(site_wide, None)
+    return LendingResponse(
+        paused=pause is not None,
+        paused_by=pause.by if pause else None,
+        paused_at=pause.created_at if pause else None,
+        paused_until=pause.until if pause else None,
+        taken_back=pause is not None and pause.evicts,
+        sites=sorted({*map(names.name, list_borrowing_sites()), *(job.site for job in work)}),
+        machines=machines,
+        work=work,
+        ports=list_guest_ports(viewer),
+        sleeping=_list_sleeping_work(viewer),
+        disk=list_site_disks(),
+    )
+
+
+def list_borrowing_sites() -> list[str]:
+    """Return the DIDs of the sites that may run work here."""
+    allowed = [
+        did
+        for did, rights in load_peer_agreements().items()
+        if any(implies(path, REQUEST) for path, _ in rights["they"])
+    ]
+    return list(
+        Peer.objects.filter(did__in=allowed, blocked_at=None, agreement_ended_at=None).values_list(
+            "did", flat=True
+        )
+    )
+
+
+def _describe_pause(pauses: Iterable[LendingPause], node: Node) -> str:
+    return next((pause.describe(node.name, timezone.now()) for pause in pauses if pause.covers(node.pk)), "")
+
+
+def _list_lent_machines(pauses: Sequence[LendingPause]) -> list[LentMachine]:
+    held: dict[tuple[object, bool], list[Resources]] = defaultdict(list)
+    for line in Reservation.objects.select_related("owner"):
+        held[line.node_id, line.owner.kind == PEER].append(read_row_resources(line))
+    for node_id, stored_bytes in sum_stored_bytes_by_node().items():
+        held[node_id, True].append(Resources(disk_bytes=stored_bytes))
+    return [
+        LentMachine(
+            id=str(row.node_id),
+            name=row.node.name,
+            price=rates.words if (rates := find_node_rates(row.node)) else "",
+            draining=row.node.draining_at is not None,
+            interruptible=is_interruptible(row.node.preferences),
+            pause=_describe_pause(pauses, row.node),
+            offered=Amount.from_resources(read_row_resources(row)),
+            lent=Amount.from_resources(sum_resource_amounts(held[row.node_id, True])),
+            own=Amount.from_resources(sum_resource_amounts(held[row.node_id, False])),
+        )
+        for row in Onboarding.objects.filter(node__site="")
+        .select_related("node")
+        .order_by("node__created_at")
+    ]
+
+
+def _list_lent_work(viewer: Identity) -> list[LentWork]:
+    rows = allocations_visible_to(viewer).filter(node__site="", owner__kind=PEER)
+    rows = rows.exclude(status__in=states.ALLOCATION_TERMINAL).select_related("deployment", "owner", "node")
+    parts: dict[tuple[str, object], list[Allocation]] = defaultdict(list)
+    for row in rows.defer("spec").order_by("-created_at", "pk")[:INSTANCES_SHOWN]:
+        parts[row.deployment_id, row.node_id].append(row)
+    people = dict(Job.objects.filter(over=False).exclude(person_name="").values_list("pk", "person_name"))
+    return [
+        LentWork(
+            id=first.deployment_id,
+            name=first.deployment.name,
+            services=sorted({row.name for row in (first, *others)}),
+            status=first.deployment.status,
+            site=str(first.owner),
+            person=people.get(first.deployment_id, ""),
+            machine=first.node.name,
+            size=Amount.from_resources(sum_resource_amounts([row.resources for row in (first, *others)])),
+            since=min(row.created_at for row in (first, *others)),
+        )
+        for first, *others in parts.values()
+    ]
+
+
+def _list_sleeping_work(viewer: Identity) -> list[SleepingWork]:
+    guests = allocations_visible_to(viewer).filter(node__site="", owner__kind=PEER)
+    # A job that this site resumes by itself has not ended, so only its instance is marked.
+    awaits_resume = AWAITS_RESUME & Q(deployment__status__in=states.UNFINISHED)
+    paused = guests.filter(
+        Q(deployment__in=Deployment.objects.filter(PAUSED)) | awaits_resume,
+        status__in=states.ALLOCATION_TERMINAL,
+    )
+    rows = list(paused.select_related("deployment", "owner", "node").defer("spec")[:INSTANCES_SHOWN])
+    keys = {row.pk for row in rows}
+    disk_bytes = Counter(
+        dict(
+            list_counted_kept_containers()
+            .filter(allocation_id__in=keys)
+            .values_list("allocation_id", "size_bytes")
+        )
+    )
+    for key, size in Volume.objects.filter(last_allocation__in=keys).values_list(
+        "last_allocation", "used_bytes"
+    ):
+        disk_bytes[key] += size
+    work: dict[tuple[str, UUID], SleepingWork] = {}
+    for row in rows:
+        entry = SleepingWork(
+            id=row.deployment_id,
+            name=row.deployment.name,
+            site=str(row.owner),
+            machine=row.node.name,
+            disk_bytes=0,
+            paused=row.paused,
+        )
+        work.setdefault((row.deployment_id, row.node_id), entry).disk_bytes += disk_bytes[row.pk]
+    return list(work.values())
+
+
+def sum_lent_core_hours(now: datetime, days: int) -> tuple[dict[date, float], dict[str, float]]:
+    """Return the core-hours that other sites have held here on each of the last days (UTC), and for each site."""
+    first = now.astimezone(UTC).date() - timedelta(days=days - 1)
+    others = {identity.pk: str(identity) for identity in Identity.objects.filter(kind=PEER)}
+    by_day = {first + timedelta(days=number): 0.0 for number in range(days)}
+    by_site: dict[str, float] = defaultdict(float)
+    stored = UsageHour.objects.filter(
+        owner__kind=PEER, node__site="", hour__gte=datetime.combine(first, time(), UTC)
+    )
+    sums = (
+        stored.order_by().values_list(TruncDate("hour", tzinfo=UTC), "owner").annotate(ms=Sum("cpu_held_ms"))
+    )
+    fresh = [
+        (row.hour.astimezone(UTC).date(), row.owner_id, row.cpu_held_ms)
+        for row in compute_uncounted_usage(now)
+    ]
+    for day, owner, held_ms in (*sums, *fresh):
+        if owner in others and day in by_day and held_ms:
+            by_day[day] += held_ms / MS_AN_HOUR
+            by_site[others[owner]] += held_ms / MS_AN_HOUR
+    return by_day, dict(by_site)

@@ -1,1 +1,0 @@
-"""The foundations of the engine: allocations, versions, chains of work and notices."""

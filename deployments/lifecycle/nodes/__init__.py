@@ -1,1 +1,0 @@
-"""The consequences for deployments when a node is drained, lost or given up, or has free resources again."""

@@ -1,1 +1,0 @@
-"""The rights of containers: Docker's default set, or the tight one."""

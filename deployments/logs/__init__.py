@@ -1,0 +1,1 @@
+"""The logs of allocations, as people and programs read them."""

@@ -1,0 +1,20 @@
+"""The behavior that lists the pool. Its path lies below `plan`, which shows the same bids."""
+
+from typing import Final
+
+from deployments.consent.rules import Machines
+from deployments.consent.selectors import resolve_allowed_sites
+from deployments.machines.lenders import list_lending_sites
+from deployments.machines.messages import PoolRequest, PoolResponse
+from deployments.machines.pool import build_machine_pool
+from node.actors.registry import Call, behavior
+
+POOL: Final = "/dms/node/deployment/plan/machines"
+
+
+@behavior(POOL, request=PoolRequest, response=PoolResponse)
+def pool_list(call: Call, request: PoolRequest) -> PoolResponse:
+    """List the machines of this site and those that other sites lend to it, with their free capacity and prices."""
+    if own_only := resolve_allowed_sites(call.invoker, Machines.ACCEPTED, None).own_only:
+        return build_machine_pool(call.invoker, request, own_only=own_only)
+    return build_machine_pool(call.invoker, request, list_lending_sites(refresh=request.ask))

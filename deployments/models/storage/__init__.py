@@ -1,1 +1,0 @@
-"""The models of secrets, volume transfers and datasets."""

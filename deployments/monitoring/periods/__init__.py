@@ -1,1 +1,0 @@
-"""Where and when a job ran, and why it waited in between."""

@@ -1,1 +1,0 @@
-"""A job's use of its limits, and its cost."""

@@ -1,1 +1,0 @@
-"""Operations that build on the engine: updates, moves, scaling, schedules, arrays and hooks."""

@@ -1,1 +1,0 @@
-"""The pages that create a volume and bring data into it."""

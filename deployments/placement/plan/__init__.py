@@ -1,1 +1,0 @@
-"""Tells what a deployment would get, before anything is stored."""

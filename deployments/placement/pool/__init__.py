@@ -1,1 +1,0 @@
-"""The pool as people see it: the machines of this site, and those that other sites lend to it."""

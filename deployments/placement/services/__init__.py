@@ -1,1 +1,0 @@
-"""Use cases that place ensemble nodes: measure edges, choose bids, commit."""

@@ -1,0 +1,1 @@
+"""The results of jobs: their versions, and how they are kept, read and downloaded."""

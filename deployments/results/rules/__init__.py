@@ -1,0 +1,1 @@
+"""The formats of results, and when a job continues with them."""

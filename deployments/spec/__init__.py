@@ -1,1 +1,0 @@
-"""The formats in which people describe work: ensembles, compose files and templates."""

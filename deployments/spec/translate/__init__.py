@@ -1,1 +1,0 @@
-"""Translates compose files into ensembles. Begin with `compose`."""

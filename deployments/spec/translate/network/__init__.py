@@ -1,1 +1,0 @@
-"""Translate the networks of a compose file, and the places of its services in them."""

@@ -1,1 +1,0 @@
-"""Translate how a service starts and stops: its order among the others, its command and its hooks."""

@@ -1,1 +1,0 @@
-"""The data of deployments: volumes with their copies and backups, uploads, images and secrets."""

@@ -1,1 +1,0 @@
-"""Backups of volumes as people ask for them: save one now, list its snapshots, and restore one."""

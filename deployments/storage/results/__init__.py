@@ -1,1 +1,0 @@
-"""The versions of the results of jobs: their records, and how they are read and downloaded."""

@@ -1,0 +1,166 @@
+"""Requests and responses of the behaviors of volumes."""
+
+from pydantic import Field
+
+from deployments.browse.rules import PATH_MAX, FileWork, SyncWork
+from deployments.volumes.site_messages import NAME_PATTERN
+from node.actors.rules.message import Message
+
+
+class VolumeListRequest(Message):
+    """The volumes to list: those of one node, or all, also those on other sites."""
+
+    node: str = Field("", alias="Node", description="Name, id, peer id or DID of a node; empty: all nodes.")
+    offset: int = Field(0, alias="Offset", ge=0)
+    limit: int = Field(1_000, alias="Limit", ge=1, le=1_000)
+
+
+class Declared(Message):
+    """The declaration of an unnamed volume. Its owner's next deployment of that name mounts it again."""
+
+    deployment: str = Field(alias="Deployment", description="Name of the deployments.")
+    allocation: str = Field(alias="Allocation")
+    path: str = Field(alias="Path")
+
+
+class VolumeItem(Message):
+    """A volume with its owner, its size, and the unfinished allocations that mount it."""
+
+    id: int = Field(alias="ID")
+    name: str = Field(alias="Name")
+    node: str = Field(alias="Node")
+    peer: str = Field("", alias="Peer", description="Peer id of its node, for `peer` in an ensemble.")
+    site: str = Field("", alias="Site", description="DID of the site of its node; empty: this one.")
+    unnamed: Declared | None = Field(None, alias="Unnamed", description="Null for a volume with a name.")
+    missing: bool = Field(False, alias="Missing", description="Its files are gone.")
+    half_made: bool = Field(False, alias="HalfMade", description="It is a copy that is not whole yet.")
+    disputed: bool = Field(
+        False, alias="Disputed", description="Several people used it; an administrator says whose it is."
+    )
+    owner: str = Field(alias="Owner", description="DID of the owner; empty if this site no longer knows it.")
+    owner_name: str = Field("", alias="OwnerName")
+    team: str = Field("", alias="Team")
+    used_bytes: int = Field(alias="UsedBytes", description="Size at the last measurement.")
+    measured_at: str | None = Field(None, alias="MeasuredAt")
+    mounted_at: str | None = Field(
+        None, alias="MountedAt", description="Time at which an allocation last began to mount it."
+    )
+    created_at: str = Field(alias="CreatedAt")
+    mounted_by: list[str] = Field(
+        alias="MountedBy", description="Ids of the allocations that mount it, or wait to."
+    )
+    later: list[str] = Field(
+        default_factory=list,
+        alias="Later",
+        description="The schedules, arrays and updates that will mount it, in words.",
+    )
+    stopped: dict[str, str] = Field(
+        default_factory=dict,
+        alias="Stopped",
+        description="The names, by id, of the stopped deployments that mount it when they start again.",
+    )
+    others: int = Field(
+        0, alias="Others", description="The number of further ones, which the caller may not see."
+    )
+
+
+class VolumeListResponse(Message):
+    """Volumes, the largest first, with the number and the total size of all."""
+
+    volumes: list[VolumeItem] = Field(alias="Volumes")
+    total: int = Field(alias="Total")
+    used_bytes: int = Field(alias="UsedBytes")
+
+
+class VolumeInfoRequest(Message):
+    """The volume to show. Node and owner are needed only if several volumes have that name."""
+
+    name: str = Field(alias="Name", min_length=1, max_length=300, description="Its name, or OWNER/NAME.")
+    node: str = Field("", alias="Node", description="Name, id, peer id or DID of its node.")
+    owner: str = Field("", alias="Owner", max_length=160, description="DID or name of its owner.")
+    id: int | None = Field(None, alias="ID", ge=1, lt=2**63, description="Its number in the list.")
+
+
+class VolumeMount(Message):
+    """An unfinished allocation that mounts the volume."""
+
+    allocation: str = Field(alias="Allocation")
+    deployment: str = Field(alias="Deployment", description="Name of its deployment.")
+    waits: bool = Field(False, alias="Waits", description="It has no place yet, and will mount the volume.")
+    destination: str = Field(alias="Destination")
+    read_only: bool = Field(alias="ReadOnly")
+    written_bytes: int = Field(
+        alias="WrittenBytes", description="The growth of the volume by this allocation."
+    )
+    limit_bytes: int = Field(
+        alias="LimitBytes",
+        description="The most that it may write in all, also elsewhere; 0: all that its node offers.",
+    )
+
+
+class VolumeInfoResponse(VolumeItem):
+    """A volume with the allocations that mount it, and its owner's quota of disk."""
+
+    mounts: list[VolumeMount] = Field(alias="Mounts")
+    quota_used_bytes: int = Field(
+        alias="QuotaUsedBytes",
+        description="The part of the quota that the owner's deployments and volumes use.",
+    )
+    quota_bytes: int | None = Field(None, alias="QuotaBytes", description="The quota; null: no limit.")
+
+
+class VolumeCreateRequest(Message):
+    """The name of an empty volume, and its place."""
+
+    name: str = Field(alias="Name", pattern=NAME_PATTERN)
+    node: str = Field(
+        "",
+        alias="Node",
+        max_length=160,
+        description="A node of any site, or another site; empty: the host node.",
+    )
+
+
+class VolumeDeleteRequest(VolumeInfoRequest):
+    """The volume to delete. Node and owner are needed only if several volumes have that name."""
+
+    force: bool = Field(
+        False, alias="Force", description="Delete it although it belongs to a stopped deployment."
+    )
+
+
+class VolumeFilesRequest(VolumeInfoRequest):
+    """The volume, the path of a file or folder in it, and what to do there."""
+
+    files: FileWork | SyncWork = Field(alias="Files")
+    path: str = Field("/", alias="Path", max_length=PATH_MAX)
+
+
+class VolumeFilesResponse(Message):
+    """`Ticket` lets the caller open the WebSocket at `Path` once, until `ExpiresAt`."""
+
+    ticket: str = Field(alias="Ticket")
+    path: str = Field(alias="Path")
+    expires_at: str = Field(alias="ExpiresAt", description="RFC 3339.")
+
+
+class VolumeDeleteResponse(Message):
+    """`OK` means that nobody can mount the volume any more. Its files are deleted in the background."""
+
+    ok: bool = Field(alias="OK")
+    name: str = Field(alias="Name")
+    node: str = Field(alias="Node")
+    used_bytes: int = Field(alias="UsedBytes")
+    keeps_results: bool | None = Field(
+        None, alias="KeepsResults", description="The volume stays with its results. Only unused uploads go."
+    )
+
+
+class VolumeAssignRequest(Message):
+    """A volume on another site from the time when all people of this site had the same ones there, and its owner."""
+
+    name: str = Field(alias="Name", pattern=NAME_PATTERN)
+    node: str = Field("", alias="Node", description="Name or peer id of its node.")
+    id: int | None = Field(None, alias="ID", ge=1, lt=2**63, description="Its number in the list.")
+    to: str = Field(alias="To", min_length=1, max_length=160, description="Name or DID of the person.")
+    new_name: str | None = Field(None, alias="As", pattern=NAME_PATTERN, description="Its name from now on.")

@@ -1,0 +1,1 @@
+"""The verbs that back up and restore the site and its volumes."""

@@ -1,0 +1,1 @@
+"""`exec`: a command or a terminal in a running allocation."""

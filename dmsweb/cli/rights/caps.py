@@ -1,6 +1,0 @@
-"""The complete group `cap`: importing this module adds all its verbs."""
-
-from dmsweb.cli.rights import cap_ask, cap_give
-from dmsweb.cli.rights.cap import cap
-
-__all__ = ["cap", "cap_ask", "cap_give"]

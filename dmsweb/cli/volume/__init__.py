@@ -1,1 +1,0 @@
-"""The verbs of volumes that bring data: `sync`, `fill`, and those of datasets."""

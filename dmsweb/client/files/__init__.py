@@ -1,1 +1,0 @@
-"""Files that travel between this machine and a site: uploads, compose projects and results."""

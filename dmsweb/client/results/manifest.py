@@ -1,0 +1,100 @@
+"""Requests the manifest and the chunks of stored results, and tells the site what has arrived."""
+
+import tempfile
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from itertools import islice
+from typing import IO, Self
+
+from urllib3 import BaseHTTPResponse
+from urllib3.exceptions import HTTPError
+
+from capabilities.rules.refusal import Refusal
+from deployments.formats.archives import open_chunk_stream
+from deployments.formats.bundle import compute_chunk_digest, split_into_lines
+from deployments.formats.entries import BUNDLE_CHUNK_BYTES, InvalidBundleError
+from deployments.results.rules.manifest import (
+    ManifestEntry,
+    ManifestHeader,
+    parse_deletion_line,
+    parse_manifest_entries,
+)
+from dmsweb.client.session import SiteSession
+from workers.browse.unpacker import ENTRIES_MAX
+
+
+@dataclass(frozen=True, slots=True)
+class RemoteManifest:
+    """A manifest whose entries wait in a temporary file, because there may be millions."""
+
+    session: SiteSession
+    allocation_id: str
+    header: ManifestHeader
+    deleted: Sequence[str]
+    _file: IO[bytes]
+
+    @classmethod
+    def fetch(cls, session: SiteSession, allocation_id: str, query: Mapping[str, str]) -> Self:
+        """Return the manifest, which the caller closes. Raises Refusal."""
+        file = tempfile.TemporaryFile()  # noqa: SIM115
+        try:
+            resource = f"/allocations/{allocation_id}/results/manifest/"
+            with session.client.open_transfer(resource, params=query) as response:
+                lines = split_into_lines(_iter_body(response))
+                header = ManifestHeader.parse(next(lines, b""))
+                deleted = list(map(parse_deletion_line, islice(lines, min(header.deleted, ENTRIES_MAX))))
+                file.writelines(line + b"\n" for line in islice(lines, ENTRIES_MAX + 1))
+        except BaseException:
+            file.close()
+            raise
+        return cls(session, allocation_id, header, deleted, file)
+
+    def close(self) -> None:
+        self._file.close()
+
+    def iter_entries(self) -> Iterator[ManifestEntry]:
+        """Yield each entry once it has been checked. Raises InvalidBundleError, also after the last one."""
+        self._file.seek(0)
+        return parse_manifest_entries(self._file, self.header, max_count=ENTRIES_MAX)
+
+    def fetch_chunks(self, digests: Sequence[str]) -> Iterator[tuple[str, bytes]]:
+        """Yield each chunk with its digest. Raises Refusal, also if one has other content."""
+        resource = f"/allocations/{self.allocation_id}/results/chunks/"
+        query = {"version": self.header.version, "chunks": ",".join(digests)}
+        with self.session.client.open_transfer(resource, params=query) as response:
+            body = open_chunk_stream(_iter_body(response))
+            for digest in digests:
+                size = int.from_bytes(_read_exactly(body, 4), "big")
+                if (
+                    size > BUNDLE_CHUNK_BYTES
+                    or compute_chunk_digest(data := _read_exactly(body, size)) != digest
+                ):
+                    raise InvalidBundleError(f"the chunk {digest[:16]} has arrived with other content")
+                yield digest, data
+            body.read(1)  # a connection is used again only after the end of its response
+
+
+def report_fetched(session: SiteSession, allocation_id: str, version: str, paths: Sequence[str]) -> bool:
+    """Tell the site which paths of a version are on this machine's disk. Return whether they are all of it."""
+    resource = f"/allocations/{allocation_id}/results/fetched/"
+    return bool(
+        session.client.send("POST", resource, json={"version": version, "paths": paths})["is_complete"]
+    )
+
+
+def _iter_body(response: BaseHTTPResponse) -> Iterator[bytes]:
+    try:
+        yield from iter(partial(response.read, BUNDLE_CHUNK_BYTES), b"")
+    except HTTPError:
+        raise _build_broken_off_refusal() from None
+
+
+def _read_exactly(body: IO[bytes], size: int) -> bytes:
+    if len(data := body.read(size)) < size:
+        raise _build_broken_off_refusal()
+    return data
+
+
+def _build_broken_off_refusal() -> Refusal:
+    return Refusal("connection_lost", "the site broke off before the end")

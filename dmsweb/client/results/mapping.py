@@ -1,0 +1,82 @@
+"""Maps a path of a job's results to its place on this machine."""
+
+import os
+import shlex
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Self
+
+from capabilities.rules.refusal import Refusal
+from dmsweb.client.single_task import FOLDER
+from workers.browse.tree import format_file_name
+
+
+@dataclass(frozen=True, slots=True)
+class ResultMapping:
+    """A file or folder of the allocation, and the place that it gets here.
+
+    `chosen`: the caller has named the place. `is_implied`: nobody has named the path.
+    """
+
+    path: str
+    here: Path
+    chosen: bool = True
+    is_implied: bool = False
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        """Read PATH[:HERE]. Without HERE, a relative path is the same on both sides; of others the last name counts."""
+        path, _, here = text.partition(":")
+        path = path.rstrip("/") or path
+        return cls(path, Path(here or _derive_local_path(path)).expanduser(), bool(here))
+
+    @classmethod
+    def for_folder(cls, path: str, folder: Path) -> Self:
+        """Return the place that `parse` gives a path without HERE, but below `folder`."""
+        path = path.rstrip("/") or path
+        return cls(path, folder / make_safe_relative_path(_derive_local_path(path)), chosen=False)
+
+    @classmethod
+    def for_project(cls, folder: Path) -> Self:
+        """Return the mapping that brings all that a script has written to the same places in its project."""
+        return cls(FOLDER, folder, is_implied=True)
+
+    def format_option(self) -> str:
+        """Return the option for a shell that brings this result to the same place from any working directory."""
+        value = self.path
+        with suppress(Refusal):  # then the download refuses the link, too
+            value = f"{self.path}:{self.resolve_destination()}"
+        return f"--results {shlex.quote(value)}"
+
+    def require_writable(self) -> None:
+        """Raise Refusal if the result could not arrive, before a job runs for days."""
+        place = self.resolve_destination()
+        folder = next(path for path in (place, *place.parents) if os.path.isdir(path))  # noqa: PTH112 - never raises
+        if not os.access(folder, os.W_OK | os.X_OK):
+            raise Refusal(
+                "folder_unwritable",
+                f"{format_file_name(str(folder))} cannot be written, so the results could not come back",
+                hint=f"change its permissions, or name another place: --results {shlex.quote(self.path)}:PLACE",
+            )
+
+    def resolve_destination(self) -> Path:
+        """Return the place without links. Raise Refusal if one leads away from the caller's folder unasked."""
+        real_path = Path(os.path.realpath(self.here))
+        plain = Path(os.path.abspath(self.here))  # noqa: PTH100 - resolve() follows links
+        if not self.chosen and real_path != plain and not real_path.is_relative_to(Path.cwd()):
+            raise Refusal(
+                "link_in_the_way",
+                f"{self.here} leads through a link to {format_file_name(str(real_path))}",
+                hint=f"remove the link, or name the place: --results {self.path}:PLACE",
+            )
+        return real_path
+
+
+def _derive_local_path(path: str) -> str:
+    return path.rpartition("/")[2] if path.startswith("/") else path
+
+
+def make_safe_relative_path(path: str) -> Path:
+    """Return a relative path that cannot lead upwards: somebody else may have written the ensemble."""
+    return Path(*(part for part in path.split("/") if part not in ("", ".", "..")))

@@ -1,0 +1,417 @@
+"""Moves a staged download to its place. It touches only the paths that the job has written or deleted.
+
+| a result meets | then |
+|---|---|
+| a repository, an environment, a credential or an ignore file | the result is withheld |
+| a source file, or a file that has changed here since the upload | the result arrives beside it |
+| any other file | that file is kept in the staging area's folder |
+
+Of the paths that the job has deleted, only unedited results go, and they are kept in the same way.
+"""
+
+import math
+import os
+import posixpath
+import stat
+from collections.abc import Collection, Iterator, Set
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from operator import attrgetter
+from pathlib import Path
+from typing import NamedTuple
+
+from deployments.formats.code_files import is_code_name, is_settings_name
+from dmsweb.client.history.results import FOLDER as FOLDER_STAMP
+from dmsweb.client.history.results import Overlap, Producer, Result, ResultHistory
+from dmsweb.client.results import file_kinds
+from dmsweb.client.results.kept_files import KeptFiles, is_folder, move_path
+from dmsweb.client.results.staging import EARLIER, VERSIONS, WITHHELD, StagingArea, iter_tree
+from dmsweb.client.scripts.project import is_personal_folder
+from dmsweb.client.single_task import FOLDER
+from workers.browse.tree import CHUNK_BYTES, FileOperationError, format_file_name
+
+# A name keeps so many bytes before the mark of its job.
+_MARKED_NAME_MAX_BYTES = 240
+# The first bytes of a script, and of a compiled program for Linux or macOS.
+_PROGRAM_MARKS = (b"#!", b"\x7fELF", b"\xcf\xfa\xed\xfe", b"\xca\xfe\xba\xbe")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Origin:
+    """Where a download comes from. `path` is absolute, and the other paths begin there.
+
+    `uploaded` has the folders, and the unchanged files, that the job got with its upload; None if that is unknown.
+    """
+
+    producer: Producer
+    path: str
+    uploaded: Set[str] | None = None
+    deleted: Collection[str] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Destination:
+    """The resolved place of a download.
+
+    Files that have changed here after `began_at` stay where they are. A `cp` has no such time: it replaces what it
+    is told to. `uploaded_at` is known if the job's upload came from here, and `starts_over` if that had no results.
+    """
+
+    place: Path
+    began_at: float = math.inf
+    uploaded_at: float = math.inf
+    starts_over: bool = False
+
+    def is_project(self, source_path: str) -> bool:
+        """Say whether the results go among a person's own files, and not into a folder for results."""
+        return self.place.is_dir() and (
+            source_path in (FOLDER, "/")
+            or Path.cwd().is_relative_to(self.place)
+            or is_personal_folder(self.place)
+            or os.path.lexists(self.place / ".git")
+        )
+
+    def choose_staging_base(self, source_path: str) -> Path:
+        """Return the folder in which the download is staged, and files are moved aside."""
+        place, parent = self.place, self.place.parent
+        is_parent_usable = os.access(parent, os.W_OK) and not place.is_mount()
+        if self.is_project(source_path) or (place.is_dir() and not is_parent_usable):
+            return place
+        return parent
+
+
+@dataclass(slots=True)
+class PlacementReport:
+    """The exceptions of one placement. The `edited` and `beside` pairs are a local path and its result's.
+
+    The job has deleted the `undeleted` files, which stay. The `remaining` ones lie among its results, and are another
+    job's.
+    """
+
+    kept: KeptFiles
+    edited: list[tuple[Path, Path]] = field(default_factory=list)
+    beside: list[tuple[Path, Path]] = field(default_factory=list)
+    foreign_links: list[tuple[Path, str]] = field(default_factory=list)
+    undeleted: list[Path] = field(default_factory=list)
+    remaining: list[Path] = field(default_factory=list)
+
+
+class _Arrival(NamedTuple):
+    """A staged file, link or folder, with its place and its path in the download.
+
+    They are strings, because for a small file, pathlib would take longer than the disk.
+    """
+
+    staged: str
+    place: str
+    path: str
+    # The uppermost folder around it that is not a part of the person's own project.
+    output_folder: Path | None = None
+
+
+class ResultsPlacer:
+    """Places one download. The caller holds the lock of the staging area's base."""
+
+    def __init__(
+        self, area: StagingArea, origin: Origin, destination: Destination, history: ResultHistory
+    ) -> None:
+        self.report = PlacementReport(KeptFiles(area))
+        self._area, self._origin, self._destination, self._history = area, origin, destination, history
+        self._is_project = destination.is_project(origin.path)
+        self._written_output_folders: set[Path] = set()
+
+    def place_all(self) -> None:
+        """Raises FileOperationError or OSError. Each file is then either at its old place or at its new one."""
+        staged, place = self._area.root, self._destination.place
+        root = _Arrival(str(staged), str(place), "")
+        if staged.is_symlink():  # the other side follows a link that is asked for
+            self.report.foreign_links.append((place, str(staged.readlink())))
+        elif staged.exists() and os.path.lexists(place) and staged.is_dir() != is_folder(place):
+            # Under another name, the caller's next step would not find what it has asked for.
+            raise FileOperationError("exists", f"{format_file_name(root.place)} is in the way")
+        elif staged.is_dir():
+            self._prepare_tree()
+            self._apply_deletions()
+            folders = [root]
+            while folders:
+                folders += self._place_folder(folders.pop())
+            if self._destination.starts_over:
+                self.report.remaining += self._iter_results_of_other_jobs()
+        elif staged.exists():
+            self._place_file(root)
+        self.report.kept.delete_old_versions()
+
+    # Links
+
+    def _prepare_tree(self) -> None:
+        """Open the staged folders to their owner, and apply the rule for links."""
+        root = self._area.root
+        root.chmod(root.stat().st_mode | stat.S_IRWXU)
+        for entry in iter_tree(root):
+            if entry.is_symlink():
+                self._make_link_relative(Path(entry.path))
+            elif entry.is_dir():
+                Path(entry.path).chmod(entry.stat().st_mode | stat.S_IRWXU)
+
+    def _make_link_relative(self, link: Path) -> None:
+        """Keep a link that points into the download, and drop any other."""
+        path, target, place = link.relative_to(self._area.root), str(link.readlink()), self._destination.place
+        folder = posixpath.join(self._origin.path, path.parent)
+        inside = Path(posixpath.relpath(posixpath.join(folder, target), self._origin.path))
+        changed_ns = link.lstat().st_mtime_ns
+        link.unlink()
+        if (
+            inside.parts[:1] == ("..",)
+            or any(map(file_kinds.is_protected_name, (inside, *inside.parents)))
+            or not Path(os.path.realpath(place / inside)).is_relative_to(
+                place
+            )  # behind a link of this machine
+        ):
+            self.report.foreign_links.append((place / path, target))
+            return
+        link.symlink_to(os.path.relpath(place / inside, place / path.parent))
+        os.utime(link, ns=(changed_ns, changed_ns), follow_symlinks=False)
+
+    # Deletions
+
+    def _apply_deletions(self) -> None:
+        for path in sorted(
+            {*self._origin.deleted, *self._iter_outdated_results()}, reverse=True
+        ):  # a folder comes last
+            place = self._destination.place / path
+            # Behind a link, it is not the file that the job has deleted.
+            if not os.path.lexists(place) or place.parent.resolve() != place.parent:
+                continue
+            result = self._history.find(place)
+            if result is None or not result.is_expendable(place) or self._has_changed_here(place, result):
+                if not is_folder(place):
+                    self.report.undeleted.append(place)
+                continue
+            if is_folder(place):
+                with suppress(OSError):  # other files stay in it
+                    place.rmdir()
+            else:
+                self.report.kept.keep(VERSIONS, place, place)
+            if not os.path.lexists(place):
+                self._history.record(place, self._origin.producer)
+
+    def _iter_outdated_results(self) -> Iterator[str]:
+        """Yield what an earlier attempt has brought since the upload, and this one no longer has."""
+        job_id, attempt, _ = self._origin.producer
+        for path, result in self._history.load(self._destination.place).items() if attempt > 1 else ():
+            is_earlier = result.producer.job_id == job_id and 0 < result.producer.attempt < attempt
+            # A result under a marked name has no counterpart in the job.
+            if (
+                is_earlier
+                and result.noted_at > self._destination.uploaded_at
+                and f".{job_id[:8]}" not in path
+                and not os.path.lexists(self._area.root / path)
+            ):
+                yield path
+
+    def _iter_results_of_other_jobs(self) -> Iterator[Path]:
+        self._history.flush()
+        for folder in sorted(self._written_output_folders):
+            for path, result in self._history.load(folder).items():
+                is_other = (
+                    result.producer.job_id != self._origin.producer.job_id and result.stamp != FOLDER_STAMP
+                )
+                is_older = result.noted_at < self._destination.began_at
+                if is_other and is_older and result.is_unedited(folder / path):
+                    yield folder / path
+
+    # Folders
+
+    def _place_folder(self, folder: _Arrival) -> Iterator[_Arrival]:
+        """Place the files of a folder, and yield its subfolders."""
+        place, output_folder = self._clear_way_for_folder(folder), folder.output_folder
+        if is_new := not os.path.lexists(place):
+            place.mkdir(stat.S_IMODE(os.stat(folder.staged).st_mode))
+            self._history.record(place, self._origin.producer)
+        is_project_top = self._is_project and not folder.path
+        if not (output_folder or is_project_top) and (
+            is_new or not self._is_project or self._history.find(place)
+        ):
+            output_folder = place
+        place_prefix, path_prefix = os.path.join(place, ""), posixpath.join(folder.path, "")
+        for entry in sorted(os.scandir(folder.staged), key=attrgetter("name")):
+            child = _Arrival(entry.path, place_prefix + entry.name, path_prefix + entry.name, output_folder)
+            if self._is_protected(child, entry):
+                self._withhold(child)
+            elif entry.is_dir(follow_symlinks=False):
+                yield child
+            else:
+                self._place_file(child)
+
+    def _clear_way_for_folder(self, folder: _Arrival) -> Path:
+        """Return the place of a folder. Nothing is written through a link, which may lead anywhere."""
+        place = Path(folder.place)
+        if is_folder(place) or not os.path.lexists(place):
+            return place
+        if not self._history.is_expendable(place):
+            place = self._divert(place, self.report.beside)
+        if os.path.lexists(place) and not is_folder(place):
+            self._move_aside(place)
+        return place
+
+    # Files
+
+    def _place_file(self, file: _Arrival) -> None:
+        place: str | Path | None = file.place
+        overlap, is_uploaded_code = Overlap.NONE, self._is_uploaded_code(file)
+        if is_folder(file.place) and self._history.find(file.place):
+            with suppress(OSError):  # the job has replaced this folder, which stays only for other files
+                os.rmdir(file.place)
+        if os.path.lexists(file.place):
+            place = self._choose_place_for_occupied(file)
+        elif not is_uploaded_code and self._is_planted_code(file):
+            place = self._divert(Path(file.place), self.report.beside)
+        if place is None:
+            return
+        if os.path.lexists(place):
+            result = self._history.find(place)
+            # A result of the person's own machines is as unknown to a lender as their own file.
+            is_own = (
+                result is None
+                or result.overlap is not Overlap.NONE
+                or (self._origin.producer.site and not result.producer.site)
+            )
+            overlap = Overlap.REPLACED if is_own else Overlap.NONE
+            # A log that has only grown has all of its earlier version.
+            if not (result and result.is_expendable(place) and _begins_with(file.staged, place)):
+                self._move_aside(Path(place))
+        move_path(file.staged, place)
+        if not is_uploaded_code:
+            self._history.record(place, self._origin.producer, overlap)
+        if file.output_folder:
+            self._written_output_folders.add(file.output_folder)
+
+    def _choose_place_for_occupied(self, file: _Arrival) -> str | Path | None:
+        """Return where a result goes whose place is taken; None if the local file is all that is needed."""
+        place, result = file.place, self._history.find(file.place)
+        is_expendable = result is not None and result.is_expendable(place) and not is_folder(place)
+        uploaded = self._origin.uploaded
+        is_input = uploaded is not None and file.path in uploaded
+        if is_input and (self._has_changed_here(place, result) or _has_same_content(file.staged, place)):
+            return None
+        if not is_expendable and _has_same_content(file.staged, place):
+            if uploaded is not None and not self._is_source_file(file):
+                # With the same inode, it is from a download that was killed before it could note it.
+                is_arrived = os.path.samestat(os.lstat(file.staged), os.lstat(place))
+                self._history.record(
+                    place, self._origin.producer, Overlap.NONE if is_arrived else Overlap.EQUAL
+                )
+            return None
+        is_planted_link = os.path.islink(file.staged) and self._is_planted_code(file)
+        if is_folder(place) or is_planted_link or (not is_expendable and self._is_source_file(file)):
+            return self._divert(Path(place), self.report.beside)
+        if self._has_changed_here(place, result) and not _has_same_content(file.staged, place):
+            return self._divert(Path(place), self.report.edited)
+        return place
+
+    def _has_changed_here(self, place: str | Path, result: Result | None) -> bool:
+        """Say whether a person or another job has changed a file since this job has got its files."""
+        if result is None or not result.is_unedited(place):
+            return os.lstat(place).st_ctime > self._destination.began_at
+        is_of_other_job = result.producer.job_id != self._origin.producer.job_id
+        return is_of_other_job and result.noted_at > self._destination.began_at
+
+    def _is_protected(self, arrival: _Arrival, staged: os.DirEntry[str]) -> bool:
+        place = arrival.place
+        if file_kinds.is_protected_name(place) or self._is_local_credential(place):
+            return True
+        if self._is_project and file_kinds.is_project_tooling(staged.name, is_at_top="/" not in arrival.path):
+            return True
+        return staged.is_dir(follow_symlinks=False) and any(
+            map(file_kinds.is_environment, (staged.path, place))
+        )
+
+    def _is_local_credential(self, place: str) -> bool:
+        return file_kinds.contains_credential(place) and not self._history.is_expendable(place)
+
+    def _is_uploaded_code(self, file: _Arrival) -> bool:
+        """Say whether `cp` brings back code as it was uploaded. That is no result, and no lender has written it."""
+        name, is_asked_for = os.path.basename(file.place), self._destination.began_at == math.inf
+        is_uploaded = file.path in (self._origin.uploaded or ())
+        return is_asked_for and is_uploaded and (is_code_name(name) or is_settings_name(name))
+
+    def _is_planted_code(self, file: _Arrival) -> bool:
+        """Say whether a new file could run unasked, as `torch.py` beside the script would."""
+        folder, name = file.output_folder, os.path.basename(file.place)
+        if not self._is_project:
+            return False
+        # Frameworks search the folders of a program for plugins, so only a folder at the project's top is exempt.
+        if (
+            folder
+            and folder.parent == self._destination.place
+            and folder.name not in file_kinds.NAMESPACE_PACKAGES
+        ):
+            return file_kinds.is_autoloaded_name(name)
+        is_code = is_code_name(name) and not name.lower().endswith(
+            ".ipynb"
+        )  # no program runs a notebook unasked
+        if os.path.islink(file.staged):  # it could give a folder with code another name
+            return is_code or name in file_kinds.NAMESPACE_PACKAGES
+        return is_code or bool(os.stat(file.staged).st_mode & stat.S_IXUSR)
+
+    def _is_source_file(self, file: _Arrival) -> bool:
+        """Say whether the local file is a part of the person's program. One that was asked for by name is none."""
+        if not file.path:
+            return False
+        name = os.path.basename(file.place)
+        if is_code_name(name):
+            return True
+        # A folder that the job did not get is its output, also if a local run has made it here.
+        uploaded = self._origin.uploaded
+        is_job_made = uploaded is not None and posixpath.dirname(file.path) not in uploaded
+        is_downloaded = file.output_folder is not None and self._history.find(file.output_folder) is not None
+        is_output = is_downloaded or (is_job_made and self._may_be_output(file))
+        return not is_output and (is_settings_name(name) or _is_program(file.place))
+
+    def _may_be_output(self, file: _Arrival) -> bool:
+        """Say whether a file's folder can be the job's. A project's top is not, nor is a folder in a home."""
+        return not self._is_project or ("/" in file.path and not is_personal_folder(self._destination.place))
+
+    def _divert(self, place: Path, reported: list[tuple[Path, Path]]) -> Path:
+        """Return the place beside a local path, whose name has the mark of the job, and report both."""
+        name = os.fsdecode(os.fsencode(place.name)[:_MARKED_NAME_MAX_BYTES])
+        marked = place.parent / f"{name}.{self._origin.producer.job_id[:8]}"
+        reported.append((place, marked))
+        return marked
+
+    def _move_aside(self, place: Path) -> None:
+        is_version = self._history.is_expendable(place) and not is_folder(place)
+        self.report.kept.keep(VERSIONS if is_version else EARLIER, place, place)
+
+    def _withhold(self, arrival: _Arrival) -> None:
+        if not (os.path.lexists(arrival.place) and _has_same_content(arrival.staged, arrival.place)):
+            self.report.kept.keep(WITHHELD, arrival.staged, Path(arrival.place))
+
+
+def _is_program(place: str) -> bool:
+    if not os.path.isfile(place):
+        return False
+    with open(place, "rb") as file:
+        return file.read(4).startswith(_PROGRAM_MARKS)
+
+
+def _has_same_content(staged: str, place: str | Path) -> bool:
+    return os.lstat(staged).st_size == os.lstat(place).st_size and _begins_with(staged, place)
+
+
+def _begins_with(staged: str, place: str | Path) -> bool:
+    """Say whether a result has all that the local file has, so that nothing is lost with that file."""
+    new, old = os.lstat(staged), os.lstat(place)
+    if stat.S_ISLNK(new.st_mode) and stat.S_ISLNK(old.st_mode):
+        return Path(staged).readlink() == Path(place).readlink()
+    if not (stat.S_ISREG(new.st_mode) and stat.S_ISREG(old.st_mode)) or new.st_size < old.st_size:
+        return False
+    if os.path.samestat(new, old):
+        return True
+    try:
+        with open(staged, "rb") as new_file, open(place, "rb") as old_file:
+            blocks = iter(partial(old_file.read, CHUNK_BYTES), b"")
+            return all(block == new_file.read(len(block)) for block in blocks)
+    except PermissionError:
+        return False

@@ -1,0 +1,1 @@
+"""Files that travel from this computer to a site, including compose projects."""

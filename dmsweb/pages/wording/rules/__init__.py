@@ -1,1 +1,0 @@
-"""The words and links of pages, without Django."""

@@ -1,1 +1,0 @@
-"""Tells operators of trouble with nodes, other sites, certificates and grants."""

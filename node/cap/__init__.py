@@ -1,1 +1,0 @@
-"""Behaviors of rights. The package `capabilities` holds the rights themselves."""

@@ -1,1 +1,0 @@
-"""The behaviors below `/dms/cap`."""

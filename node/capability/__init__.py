@@ -1,1 +1,0 @@
-"""Machine capability: benchmark figures, location, price and preferences of a node."""

@@ -1,1 +1,0 @@
-"""Notices: what a person is told, and the channels through which it reaches them."""

@@ -1,0 +1,1 @@
+"""Notifications: their channels and deliveries, and the alarms for operators."""

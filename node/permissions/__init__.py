@@ -1,0 +1,1 @@
+"""Behaviors that manage capabilities. The package `capabilities` holds the tokens themselves."""

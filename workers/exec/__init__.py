@@ -1,0 +1,1 @@
+"""Terminals and commands in allocations, on this node or through another one."""

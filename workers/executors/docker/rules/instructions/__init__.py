@@ -1,1 +1,0 @@
-"""Reads the words and options of single instructions of a Dockerfile as BuildKit does."""

@@ -1,1 +1,0 @@
-"""The networks of containers: addresses, names, load balancers, routers and the firewall."""

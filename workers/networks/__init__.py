@@ -1,0 +1,1 @@
+"""The networks of containers: addresses, names, load balancers and routers."""

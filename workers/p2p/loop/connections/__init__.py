@@ -1,1 +1,0 @@
-"""Connections of the libp2p host: dialling, relays, pings, limits and failures."""

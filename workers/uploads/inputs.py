@@ -1,0 +1,374 @@
+"""Brings the files of an allocation to this node before it starts, and says how its container gets them.
+
+A bundle is mounted read-only from a folder that all containers share. With `read_only: false` each container gets a
+copy of its own. Where the allocation mounts a volume at the same place, the files are the beginning of a new volume.
+An older volume gets them by a merge.
+"""
+
+import hashlib
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+from django.conf import settings
+
+from capabilities.rules.refusal import Refusal
+from deployments.ensemble.fields.volumes import iter_required_folders
+from deployments.formats.bundle import Bundle
+from deployments.formats.entries import FOLDER
+from deployments.models import Allocation
+from deployments.results.retention import is_handed_over
+from deployments.results.statements import ContinuesWithAttempt
+from deployments.rules.progress import Progress
+from deployments.rules.states import Desired
+from deployments.services.timeline import record_node_notice
+from node.machines.services.ledger import clear_reservation_expiry
+from node.workers.locks import hold_file_lock_if_free
+from node.workers.progress import Reporter, publish_progress, relay_progress
+from node.workers.rules import is_on_worker_node
+from node.workers.stopping import sleep_unless_stopping
+from workers.caches.results import ResultsCache, StoreWithCachedResults
+from workers.datasets.copies import prepare_dataset_store
+from workers.executors.base import Cause, ExecutorError
+from workers.executors.order import ExecutionRequest, Mount
+from workers.results.checkpoints import require_saved_version
+from workers.results.limits import ResultsLimit
+from workers.results.restoring import (
+    EarlierResults,
+    ResultsUnavailableError,
+    is_at_or_below,
+)
+from workers.results.store import ResultsStore
+from workers.uploads.context import BundleBuildContext
+from workers.uploads.copied_uploads import ChunkFetcher, CopiedUpload, find_uploaded_files
+from workers.uploads.downloads import ensure_downloaded
+from workers.uploads.fetcher import FINAL_STATUSES, BundleFetcher
+from workers.uploads.sources import ChunkSource, HostSource, OrchestratorSource
+from workers.uploads.store import BundleStore, MissingChunkError
+from workers.uploads.trees import ensure_bundle_tree, stream_seed_archive
+from workers.volumes.bundles import merge_instance_bundle, needs_bundle_merge
+from workers.volumes.first_user import add_volume_claims
+from workers.volumes.merge import ensure_volume_folder
+
+LOCK_RETRY_S = 0.1
+# Damaged chunks are found one by one.
+DAMAGED_MAX = 100
+# A smaller folder is copied as quickly as a kept one is found and cleaned.
+KEPT_MIN_ENTRIES, KEPT_MIN_BYTES = 100, 8 << 20
+
+
+def attach_input_files(request: ExecutionRequest, allocation: Allocation) -> ExecutionRequest:
+    """Return the request with the allocation's bundles, datasets and downloads. Raise ExecutorError."""
+    request = _add_downloads(request)
+    earlier = _find_earlier_results(request, allocation)
+    if request.workload.bundles:
+        request = _add_bundles(request, allocation, earlier.list_hidden_paths if earlier else list)
+    if request.workload.datasets:
+        request = _add_datasets(request, allocation)
+    if earlier:
+        restoring = earlier.list_copies([mount.destination for mount in request.mounts])
+        request = replace(request, copies=(*request.copies, *restoring))
+    volumes = {mount.destination: mount.source for mount in request.mounts}
+    folders = [
+        partial(ensure_volume_folder, volumes[place], path, request.cancelled)
+        for place, path in iter_required_folders(allocation.parsed_spec.volumes)
+        if place in volumes
+    ]
+    return add_volume_claims(replace(request, merges=(*request.merges, *folders)))
+
+
+def _add_bundles(
+    request: ExecutionRequest, allocation: Allocation, list_hidden: Callable[[], Sequence[str]]
+) -> ExecutionRequest:
+    files = [file for file in request.workload.files if file.bundle]
+    store = BundleStore.for_owner(settings.DMS_HOME.root, allocation.storage_owner_key)
+    source = find_chunk_source(allocation)
+    volumes = {mount.destination: mount for mount in request.mounts}
+    # A node that can fetch parts again drops them after their use, but not those that the start still has to copy.
+    copied = {file.bundle for file in files if file.path in volumes or not file.read_only}
+    if build := request.workload.build:
+        digest = build.context
+        # Only an image that does not exist yet needs its folder.
+        fetch = partial(
+            _fetch_for_start,
+            request,
+            allocation,
+            store,
+            digest,
+            partial(store.verify, digest, request.progress),
+        )
+        folder = BundleBuildContext(
+            store,
+            digest,
+            fetch,
+            refetchable=source is not None and digest not in copied,
+            dockerfile=build.path,
+        )
+        request = replace(request, context=folder)
+    mounts, uploads, beginnings, merges = list(request.mounts), [], [], []
+    for file in files:
+        digest, place = file.bundle, file.path
+        volume = volumes.get(place)
+        may_have_results = source is not None and volume is None and not file.read_only
+        store = (StoreWithCachedResults if may_have_results else BundleStore).for_bundle(
+            settings.DMS_HOME.root, allocation.storage_owner_key, digest, request.node_did
+        )
+        if volume is None and file.read_only:
+            tree = _fetch_for_start(
+                request,
+                allocation,
+                store,
+                digest,
+                partial(ensure_bundle_tree, store, digest, request.progress),
+            )
+            mounts.append(Mount(tree, place, read_only=True))
+            if source is not None and digest not in copied:
+                store.drop_chunks(digest)
+        elif volume is None:
+            uploads.append(_prepare_copy(request, allocation, store, digest, place, list_hidden))
+        elif volume.new:
+            _fetch_for_start(
+                request, allocation, store, digest, partial(store.verify, digest, request.progress)
+            )
+            beginnings.append((volume.source, partial(stream_seed_archive, store, digest, volume.source)))
+        elif needs_bundle_merge(allocation, volume.source, digest):
+            _fetch_for_start(
+                request, allocation, store, digest, partial(store.verify, digest, request.progress)
+            )
+            merges.append(partial(merge_instance_bundle, allocation, volume.source, store, request.cancelled))
+    return replace(
+        request,
+        mounts=tuple(mounts),
+        copies=tuple((upload.path, upload.stream_archive) for upload in uploads),
+        project=uploads[0] if uploads and uploads[0].fetcher else None,
+        find_uploaded_files=partial(find_uploaded_files, uploads),
+        beginnings=tuple(beginnings),
+        merges=tuple(merges),
+    )
+
+
+def _prepare_copy(
+    request: ExecutionRequest,
+    allocation: Allocation,
+    store: BundleStore,
+    digest: str,
+    place: str,
+    list_hidden: Callable[[], Sequence[str]],
+) -> CopiedUpload:
+    """Fetch a bundle that the container gets as its own files. Of a job's large folder, it may need only a part."""
+    fetcher: ChunkFetcher = partial(_fetch_for_start, request, allocation, store, digest)
+    # The command must be able to write to the folder in which it works.
+    own = place == request.workload.working_directory
+    if request.cache and is_at_or_below(request.workload.working_directory, [place]):
+        bundle = fetcher(partial(store.read_bundle, digest))
+        if bundle.type == FOLDER and (bundle.entries >= KEPT_MIN_ENTRIES or bundle.size >= KEPT_MIN_BYTES):
+            return CopiedUpload(store, digest, place, own, list_hidden, fetcher, request.progress)
+    fetcher(partial(store.verify, digest, request.progress))
+    return CopiedUpload(store, digest, place, own, list_hidden)
+
+
+def _find_earlier_results(request: ExecutionRequest, allocation: Allocation) -> EarlierResults | None:
+    """Return the results that an attempt starts with: the newest on this node, or else the instance's checkpoint."""
+    if allocation.desired != Desired.RUN or not (allocation.resume or allocation.checkpoint):
+        return None  # an instance that stands by does not know yet what it continues
+    try:
+        saved = require_saved_version(allocation) if allocation.resume else None
+    except Refusal as refusal:
+        raise ExecutorError(Cause.RESULTS_INCOMPLETE, refusal.detail) from None
+    if not (digest := saved.digest if saved else allocation.checkpoint):
+        return None
+    clear_reservation_expiry([allocation.pk])  # large results may take longer than a commit lasts
+    if saved:
+        record_node_notice(allocation, ContinuesWithAttempt(saved.attempt))
+    return _fetch_earlier_results(
+        request,
+        allocation,
+        digest,
+        find_chunk_source(allocation) if not saved or is_handed_over(saved) else None,
+    )
+
+
+def _fetch_earlier_results(
+    request: ExecutionRequest, allocation: Allocation, digest: str, source: ChunkSource | None
+) -> EarlierResults:
+    store = ResultsStore.for_job(allocation)
+    if source is not None and not store.is_complete(digest):
+        with suppress(OSError):  # the cache is on another disk
+            store.link_bundle(ResultsCache.beside(store), digest)
+    # The copy checks each chunk, and deletes a damaged one. Only the try after that looks for others.
+    is_damaged = source is not None and store.has_bundle(digest) and not store.list_bundle_files(digest)
+
+    limit = ResultsLimit.for_job(allocation)
+
+    def approve(bundle: Bundle, missing_bytes: int) -> None:
+        limit.require_space_to_restore(bundle.size, missing_bytes)
+
+    def load() -> EarlierResults:
+        approve(store.read_bundle(digest), 0)
+        if is_damaged:
+            store.verify(digest, request.progress)
+        return EarlierResults.load(allocation, digest, is_refetchable=source is not None)
+
+    try:
+        return fetch_bundle_and_run(
+            store,
+            digest,
+            source,
+            load,
+            report=request.progress,
+            stopped=request.cancelled,
+            allocation=allocation,
+            approve=approve,
+        )
+    except Refusal as refusal:
+        if source is not None and refusal.status not in FINAL_STATUSES and not request.cancelled():
+            raise ResultsUnavailableError(refusal.detail) from None
+        detail = f"its earlier results are not available: {refusal.detail}"
+        raise ExecutorError(Cause.RESULTS_INCOMPLETE, detail) from None
+
+
+def _add_datasets(request: ExecutionRequest, allocation: Allocation) -> ExecutionRequest:
+    mounts, source = list(request.mounts), find_chunk_source(allocation)
+    for file in request.workload.datasets:
+        try:
+            store = prepare_dataset_store(allocation, file.digest)
+        except Refusal as refusal:
+            raise ExecutorError(Cause.START_FAILED, f"{file.dataset}: {refusal.detail_with_hint}") from None
+        labelled = replace(request, progress=partial(_report_dataset_progress, request, file.dataset))
+        labelled.progress("preparing")
+        tree = _fetch_for_start(
+            labelled,
+            allocation,
+            store,
+            file.digest,
+            partial(store.ensure_tree, file.digest, labelled.progress),
+        )
+        if source is not None:
+            store.record_mount(file.digest, allocation.storage_owner_key)
+        mounts.append(Mount(tree, file.path, read_only=True))
+    return replace(request, mounts=tuple(mounts))
+
+
+def _report_dataset_progress(request: ExecutionRequest, dataset: str, progress: str | Progress) -> None:
+    request.progress(progress if isinstance(progress, Progress) else f"dataset {dataset[:60]}: {progress}")
+
+
+def _add_downloads(request: ExecutionRequest) -> ExecutionRequest:
+    """Return the request with the files that the node downloads, which all workloads of the machine share."""
+    downloads = [file for file in request.workload.files if file.url]
+    mounts = []
+    for file in downloads:
+        try:
+            place = ensure_downloaded(
+                BundleStore.for_owner(settings.DMS_HOME.root, request.node_did),
+                file.url,
+                file.checksum,
+                report=request.progress,
+                stopped=request.cancelled,
+                too_large=request.too_large,
+            )
+        except Refusal as refusal:
+            cause = Cause.STOPPED if refusal.code == "stopped" else Cause.START_FAILED
+            raise ExecutorError(cause, refusal.detail_with_hint) from None
+        mounts.append(Mount(place, file.path, read_only=True))
+    return replace(request, mounts=(*request.mounts, *mounts)) if mounts else request
+
+
+def find_chunk_source(allocation: Allocation) -> ChunkSource | None:
+    """Return where this node gets missing chunks; None on the node to which they were uploaded."""
+    if is_on_worker_node():
+        return HostSource(allocation)
+    return OrchestratorSource(allocation) if allocation.deployment.site else None
+
+
+def _fetch_for_start[Result](
+    request: ExecutionRequest,
+    allocation: Allocation,
+    store: BundleStore,
+    digest: str,
+    use: Callable[[], Result],
+) -> Result:
+    source = find_chunk_source(allocation)
+    try:
+        return fetch_bundle_and_run(
+            store,
+            digest,
+            source,
+            use,
+            report=request.progress,
+            stopped=request.cancelled,
+            allocation=allocation,
+        )
+    except Refusal as refusal:
+        raise ExecutorError(
+            Cause.START_FAILED, f"its files are not available: {refusal.detail_with_hint}"
+        ) from None
+
+
+def fetch_bundle_and_run[Result](
+    store: BundleStore,
+    digest: str,
+    source: ChunkSource | None,
+    use: Callable[[], Result],
+    *,
+    report: Callable[[str | Progress], None] = lambda progress: None,
+    stopped: Callable[[], bool] = lambda: False,
+    allocation: Allocation | None = None,
+    approve: Callable[[Bundle, int], None] = lambda bundle, missing_bytes: None,
+) -> Result:
+    """Return the result of `use`, which needs a complete bundle. Get the chunks that it finds missing or damaged.
+
+    What the owner of `allocation` has on this machine does not travel. Raise Refusal if that is impossible.
+    """
+    for _ in range(DAMAGED_MAX):
+        try:
+            if not store.has_bundle(digest):
+                store.commit_bundle(digest)
+            return use()
+        except MissingChunkError:
+            if source is None:
+                raise
+            name = hashlib.sha256(f"{store.root}:{digest}".encode()).hexdigest()[:32]
+            lock = settings.DMS_HOME.path("run", "tasks", f"fetch.{name}")
+            with _lock_fetch(lock, report, stopped) as waited:
+                if not waited:
+                    report_to_all = partial(_publish_fetch_progress, lock, report)
+                    BundleFetcher(store, digest, source, report_to_all, stopped, approve).fetch_missing(
+                        allocation
+                    )
+                    # The tree of another version may have taken shared chunks. The next round finds them there.
+                    with suppress(MissingChunkError):
+                        store.commit_bundle(digest)
+    raise Refusal("files_missing", "too many chunks are damaged: the disk of this machine may be faulty")
+
+
+def _publish_fetch_progress(
+    lock: Path, report: Callable[[str | Progress], None], progress: str | Progress
+) -> None:
+    if isinstance(progress, str):
+        publish_progress(lock, report, progress)
+    else:
+        report(progress)  # an obstacle concerns only this start
+
+
+@contextmanager
+def _lock_fetch(lock: Path, report: Reporter, stopped: Callable[[], bool]) -> Iterator[bool]:
+    """Let one start at a time fetch a bundle, so that it travels once however many begin together.
+
+    Yield whether another start had the turn before: then the bundle is probably here.
+    """
+    waited = False
+    while True:
+        with hold_file_lock_if_free(lock) as free:
+            if free:
+                yield waited
+                return
+        if stopped():
+            raise Refusal("stopped", "it was stopped before they had arrived")
+        if not waited:
+            report("waiting for its files, which another start fetches")
+        waited = True
+        relay_progress(lock, report)
+        sleep_unless_stopping(LOCK_RETRY_S)
