@@ -26,6 +26,8 @@ from tests.support.services import wait_for
 from tests.support.testbed import Bed
 
 # Rank 0 ends at the second request, which tells it that its answer to the first has arrived.
+# Rank 1 first waits for the IPv4 address. Before the name exists, a question for the IPv6 address would go to the
+# test-bed's name server, which never answers, and dnsmasq would let all later ones wait for that answer.
 GROUP_SCRIPT = """
 if [ $DMS_RANK = 0 ]; then
     mkdir /tmp/www; echo "rank 0 of $DMS_GROUP_SIZE: $DMS_GROUP_HOSTS" >/tmp/www/index.html
@@ -33,6 +35,7 @@ if [ $DMS_RANK = 0 ]; then
     httpd -f -v -p 8000 -h /tmp/www 2>/tmp/requests &
     head -n 2 /tmp/requests; kill $!
 else
+    until timeout 1 nslookup -type=a $DMS_GROUP_FIRST. >/dev/null 2>&1; do sleep 0.5; done
     ask() { timeout 5 wget -qO- http://$DMS_GROUP_FIRST:8000/; }
     for try in $(seq 60); do answer=$(ask) && break; sleep 0.5; done
     echo "rank $DMS_RANK has reached $answer"
