@@ -33,7 +33,7 @@ class EventKind(StrEnum):
 
 
 class News(StrEnum):
-    """Marks a line that may be worth a notice to the deployment's owner. `lifecycle.notice.events` decides."""
+    """Marks a line that may be worth a notice to the deployment's owner. `deployments.notices.events` decides."""
 
     END = "end"
     CRASH = "crash"  # an attempt has failed

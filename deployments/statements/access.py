@@ -162,7 +162,7 @@ class InputAttached(Statement):
 
 @statement("files_changed")
 class FilesChanged(Statement):
-    """Somebody changes files in a service. `action` is one of `rules.browsing.CHANGING`."""
+    """Somebody changes files in a service. `action` is one of `deployments.browse.rules.CHANGING`."""
 
     service: str
     action: str

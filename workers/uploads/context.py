@@ -16,7 +16,7 @@ from workers.uploads.trees import stream_bundle_archive
 
 
 class BundleBuildContext:
-    """Implements `workers.executors.base.Context`. `fetch` brings the folder to this node, unless it is here.
+    """Implements `workers.executors.order.BuildContext`. `fetch` brings the folder to this node, unless it is here.
 
     `refetchable`: another node has the folder, too, so that this one need not keep it. `dockerfile` is its path in the
     folder, and empty for an inline one. The folder may come from anywhere, so its ignore files are applied here.

@@ -202,7 +202,7 @@ def choose_interrupt_signal(pid: int, stop_signal: int) -> int:
     """Return the signal that a process gets for Ctrl-C."""
     if not needs_stop_signal(pid, stop_signal):
         return signal.SIGINT
-    # The Python of a script's environment chooses by itself; see `python.installer.interrupt_hook`.
+    # The Python of a script's environment chooses by itself; see `workers.scripts.installer.interrupt_hook`.
     is_python = os.path.basename(read_process_link(pid, "exe")).startswith("python")
     can_choose = is_python and has_handler(pid, signal.SIGRTMAX) and has_handler(pid, signal.SIGINT)
     return signal.SIGRTMAX if can_choose and stop_signal == signal.SIGTERM else stop_signal

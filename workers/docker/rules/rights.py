@@ -23,7 +23,7 @@ def build_privilege_options(
 ) -> HostConfig:
     """Return the members of HostConfig about rights. Nothing here goes beyond `allowances`.
 
-    The container begins with the tight set, or with Docker's `default` one. `rules.container.refuse_unconfined` has
+    The container begins with the tight set, or with Docker's `default` one. `rules.container.require_confinement` has
     already refused a workload that asks for more.
     """
     config = _build_capability_options(workload, allowances, default) | {
