@@ -13,10 +13,10 @@ from django.utils.safestring import SafeString
 from capabilities.admin import ReadOnlyAdmin, build_fixed_values_filter
 from capabilities.caller import get_caller_identity
 from capabilities.paging import prefix_related_fields
-from deployments.arrays import admin as _array  # noqa: F401
-from deployments.chains import admin as _chain  # noqa: F401
-from deployments.costs import admin as _cost  # noqa: F401
-from deployments.datasets import admin as _dataset  # noqa: F401
+from deployments.arrays import admin as _arrays  # noqa: F401
+from deployments.chains import admin as _chains  # noqa: F401
+from deployments.costs import admin as _costs  # noqa: F401
+from deployments.datasets import admin as _datasets  # noqa: F401
 from deployments.models import (
     RELATED_DEFERRED_FIELDS,
     AcceptedSite,
@@ -47,7 +47,7 @@ from deployments.models import (
     VmImage,
     WebAddress,
 )
-from deployments.networks import admin as _subnet  # noqa: F401
+from deployments.networks import admin as _networks  # noqa: F401
 from deployments.pages.detail import build_deployment_page
 from deployments.pages.form.views import deployment_new
 from deployments.queue.views import SET_WEIGHT
@@ -56,8 +56,8 @@ from deployments.quotas.views import SET as SET_QUOTA
 from deployments.quotas.views import quota_page
 from deployments.remote import admin as _remote  # noqa: F401  (Django finds only this module by itself)
 from deployments.rules.events import EventKind
-from deployments.schedules import admin as _schedule  # noqa: F401
-from deployments.transfers import admin as _transfer  # noqa: F401
+from deployments.schedules import admin as _schedules  # noqa: F401
+from deployments.transfers import admin as _transfers  # noqa: F401
 from deployments.usage import admin as _usage  # noqa: F401
 from deployments.views import (
     DELETE,

@@ -18,7 +18,7 @@ from deployments.pages.form.folder_selection import select_folder_files
 from deployments.pages.tabs import views as tabs
 from deployments.pages.tabs.addresses import make_id_route, make_name_route
 from deployments.results import card_views as results_views
-from deployments.updates.pages import views as change_views
+from deployments.updates.pages import views as update_views
 
 # The pages of one deployment: the end of the address, the view, and the name of the route.
 PAGES = (
@@ -28,14 +28,14 @@ PAGES = (
     ("terminal/<str:allocation>/", tabs.terminal, "terminal"),
     ("files/", tabs.first_files, "deployment-files"),
     ("files/<str:allocation>/", tabs.allocation_files, "allocation-files"),
-    ("versions/", change_views.deployment_versions, "deployment-versions"),
+    ("versions/", update_views.deployment_versions, "deployment-versions"),
     ("usage/", tabs.usage, "deployment-usage"),
     ("network/", network.network, "deployment-network"),
     ("settings/", tabs.settings, "deployment-settings"),
     ("details/", tabs.details, "deployment-details"),
-    ("change/", change_views.deployment_change, "deployment-change"),
-    ("continue/", change_views.deployment_continue, "deployment-continue"),
-    ("rollback/<int:number>/", change_views.deployment_rollback, "deployment-rollback"),
+    ("change/", update_views.deployment_change, "deployment-change"),
+    ("continue/", update_views.deployment_continue, "deployment-continue"),
+    ("rollback/<int:number>/", update_views.deployment_rollback, "deployment-rollback"),
     ("move/", deployment_move, "deployment-move"),
 )
 urlpatterns = [
@@ -56,7 +56,7 @@ urlpatterns = [
     path("<str:pk>/stats/series/", allocation_views.deployment_series, name="deployment-series"),
     path("<str:pk>/results/card/", results_views.results_card, name="job-results"),
     path("<str:pk>/results/download/", results_views.download_results, name="job-results-download"),
-    path("<str:pk>/update/", change_views.deployment_update, name="deployment-update"),
+    path("<str:pk>/update/", update_views.deployment_update, name="deployment-update"),
     path("<str:pk>/delete/", views.deployment_delete, name="deployment-delete"),
     path("<str:pk>/allocation/", views.deployment_allocation, name="deployment-allocation"),
     path("<str:pk>/start/", views.deployment_start, name="deployment-start"),

@@ -19,7 +19,7 @@ from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.executors.order import ExecutionRequest
 from workers.images import base
 from workers.images.base import REFERENCE
-from workers.networks import bridges as network
+from workers.networks import bridges
 
 __all__ = ["site"]
 
@@ -86,9 +86,9 @@ def test_leftover_network_used_by_a_foreign_container_does_not_block_other_clean
     did = site.node.identity.did
     for name in ("used", "free"):
         labels = {"dms.node": did, "dms.deployment": name}
-        docker_client.networks.create(network.format_network_name(did, name), labels=labels)
+        docker_client.networks.create(bridges.format_network_name(did, name), labels=labels)
     assert sorted(site.docker.list_deployments(did)) == ["free", "used"]
-    used = network.format_network_name(did, "used")
+    used = bridges.format_network_name(did, "used")
     stranger = docker_client.containers.run(REFERENCE, ["sleep", "600"], network=used, detach=True)
     try:
         with monkeypatch.context() as patch:
@@ -244,7 +244,7 @@ def test_networks_come_from_the_private_pool_until_it_is_used_up(
 
 def test_container_and_network_names_differ_between_nodes() -> None:
     assert container.format_container_name("did:a", "x") != container.format_container_name("did:b", "x")
-    assert network.format_network_name("did:a", "x") != network.format_network_name("did:b", "x")
+    assert bridges.format_network_name("did:a", "x") != bridges.format_network_name("did:b", "x")
 
 
 def test_network_removal_is_retried_if_a_container_joins_meanwhile(

@@ -48,7 +48,7 @@ from workers.docker.nvidia import NvidiaDriver
 from workers.docker.projects.folder import LentProject
 from workers.docker.projects.pool import ProjectPool
 from workers.docker.recording import Recording, start_recording
-from workers.docker.rules import container as spec
+from workers.docker.rules import container as container_rules
 from workers.docker.rules import state
 from workers.docker.rules.documents import Container, Image
 from workers.docker.rules.endpoint import RESOLVER, Endpoint
@@ -218,7 +218,7 @@ class DockerExecutor(BaseExecutor):
     def _admit(self, request: ExecutionRequest) -> None:
         if request.node_did != self._node_did:
             raise ExecutorError(Cause.CONFINEMENT, "the execution belongs to another node")
-        spec.require_confinement(request)
+        container_rules.require_confinement(request)
         if request.workload.links:
             self._engine.require_feature(LINKS)
         if any(mount.subpath for mount in request.mounts):
@@ -482,7 +482,9 @@ class DockerExecutor(BaseExecutor):
         if (built := self._build_logs / self._get_container_name(execution_id)).exists():
             # A worker that was killed may have left the container of a build.
             with suppress(APIError, ExecutorError):
-                self._engine.client().remove_container(f"{built.name}{spec.BUILD_SUFFIX}", v=True, force=True)
+                self._engine.client().remove_container(
+                    f"{built.name}{container_rules.BUILD_SUFFIX}", v=True, force=True
+                )
             shutil.rmtree(built, ignore_errors=True)
         self._causes.forget(execution_id)
         self._job_init_files.remove_marker(self._get_container_name(execution_id))
@@ -689,7 +691,7 @@ class DockerExecutor(BaseExecutor):
         return Recording(self._recordings / name, self._resumptions.find_log_start(name))
 
     def _get_container_name(self, execution_id: str) -> str:
-        return spec.format_container_name(self._node_did, execution_id)
+        return container_rules.format_container_name(self._node_did, execution_id)
 
     def _find_container(self, execution_id: str, *, size: bool = False) -> Container | None:
         """Return the engine's document of the container, or None when it is gone or belongs to another node."""

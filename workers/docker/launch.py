@@ -26,7 +26,7 @@ from workers.docker.job_init import rules as job_init
 from workers.docker.job_init.files import JobInitFiles
 from workers.docker.projects.folder import PROJECT, LentProject
 from workers.docker.proxies import get_container_proxies
-from workers.docker.rules import container as provision
+from workers.docker.rules import container as container_rules
 from workers.docker.rules.cuda import CudaFit, check_cuda
 from workers.docker.rules.documents import Config, Container, EndpointSettings, NewContainer
 from workers.docker.rules.endpoint import Endpoint
@@ -123,7 +123,7 @@ class ContainerLaunch:
         self._driver = driver
         self._endpoint = endpoint
         self._await_firewall = await_firewall
-        self._name = provision.format_container_name(request.node_did, request.execution_id)
+        self._name = container_rules.format_container_name(request.node_did, request.execution_id)
         self._create_document: NewContainer = {}  # the document with which the container is created
         self._files_lost = False  # whether the engine has lost the container of the attempt before
         self._has_retried = False  # whether a fault of the engine has led to a second try
@@ -301,7 +301,7 @@ class ContainerLaunch:
         """Return the engine's name of the container's first network."""
         request = self._request
         mode = request.workload.network_mode
-        if provision.uses_host_network(request) or mode == NO_NETWORK:
+        if container_rules.uses_host_network(request) or mode == NO_NETWORK:
             return mode
         if not mode.startswith(SHARED_NETWORK):
             self._attached = self._endpoint()
@@ -317,7 +317,7 @@ class ContainerLaunch:
         ]
         if not siblings:
             raise ExecutorError(Cause.GONE, f"it has the network of {name}, which does not run")
-        return f"{provision.CONTAINER_NETWORK_PREFIX}{siblings[0]['Id']}"
+        return f"{container_rules.CONTAINER_NETWORK_PREFIX}{siblings[0]['Id']}"
 
     def _create_from_document(self, document: NewContainer) -> str:
         """Create the container and return its id."""
@@ -342,7 +342,7 @@ class ContainerLaunch:
         network = self._resolve_network()
         avoid_toolkit = must_avoid_toolkit(self._engine, request)
         toolkit = not avoid_toolkit and can_engine_provide_driver(self._engine, request.gpus)
-        surroundings = provision.HostSettings(
+        surroundings = container_rules.HostSettings(
             network=network,
             bind_address=self._bind_address,
             pids_max=NUMBERS.container_pids_max,
@@ -357,10 +357,10 @@ class ContainerLaunch:
         entrypoint = None
         if request.scripts:
             # The wrapper replaces the image's entrypoint, so it needs the complete command line.
-            entrypoint = provision.wrap_with_provisioning(
-                provision.resolve_command_line(request.workload, self._fetch_image_config())
+            entrypoint = container_rules.wrap_with_provisioning(
+                container_rules.resolve_command_line(request.workload, self._fetch_image_config())
             )
-        document = provision.build_container_document(
+        document = container_rules.build_container_document(
             request, surroundings, entrypoint=entrypoint, check=self._check
         )
         nvidia_gpus = [
@@ -386,16 +386,16 @@ class ContainerLaunch:
         # An engine that refused the ulimits of another container may well set lower ones.
         lacks = (self._engine.lacks - {"Ulimits"}) | self._refused
         if request.workload.keep_container:
-            document["Labels"][provision.KEPT] = fingerprint_container(
+            document["Labels"][container_rules.KEPT] = fingerprint_container(
                 request, "" if self._attached else network, self._bind_address, surroundings.host_config
             )
             binds = document["HostConfig"].get("Binds", ())
             # Under WSL2 all cards have one device file, so the fingerprint does not tell them apart.
             cards = nvidia.list_device_ids(nvidia_gpus) if self._driver.is_wsl else []
-            document["Labels"][provision.KEPT_EXTRAS] = digest_extras([*proxies, *binds, *cards])
+            document["Labels"][container_rules.KEPT_EXTRAS] = digest_extras([*proxies, *binds, *cards])
         if warnings := [
             *describe_missing_limits(lacks),
-            *provision.describe_adjusted_options(request, surroundings),
+            *container_rules.describe_adjusted_options(request, surroundings),
             *cuda.notes,
             *[FILES_LOST] * self._files_lost,
         ]:
@@ -419,7 +419,7 @@ class ContainerLaunch:
         return list_thread_variables(
             max(request.cpu_centicores, request.cpu_limit_centicores),
             [*(image.get("Env") or ()), *document["Env"]],
-            provision.resolve_command_line(request.workload, image),
+            container_rules.resolve_command_line(request.workload, image),
         )
 
     def _add_cache(self, document: NewContainer) -> NewContainer:

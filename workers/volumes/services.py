@@ -56,7 +56,7 @@ from workers.volumes.folders import (
     scan_volume_folders,
     set_volume_folder_aside,
 )
-lazy from workers.docker import folders as rooted
+lazy from workers.docker import folders as docker_folders
 
 logger = logging.getLogger(__name__)
 MEASURE = "workers.tasks.volumes.measure"
@@ -278,7 +278,7 @@ def _measure_free_home_bytes() -> int:
 def _remove_as_root(folder: Path) -> str:
     """Delete a folder that contains files closed to the site's user. Return the error if something is left."""
     try:
-        rooted.remove_folder_as_root(folder)
+        docker_folders.remove_folder_as_root(folder)
     except ExecutorError as error:
         return error.detail
     return remove_folder(folder)
@@ -287,7 +287,7 @@ def _remove_as_root(folder: Path) -> str:
 def _measure_as_root(folder: Path) -> int:
     """Return the size of a folder that contains files closed to the site's user."""
     try:
-        return rooted.measure_folder_as_root(folder)
+        return docker_folders.measure_folder_as_root(folder)
     except ExecutorError as error:
         logger.warning("measuring %s: %s; only readable files count", folder, error.detail)
         return measure_folder_bytes(folder)

@@ -12,7 +12,7 @@ import yaml
 from tests.support.services import wait_for
 from tests.support.testbed import BedSite
 from workers.executors.base import EXECUTOR
-from workers.firewall import watchdog as watchdog
+from workers.firewall import watchdog
 
 PAGE = "mkdir -p /tmp/w; env | grep DMS_ >/tmp/w/index.html; exec httpd -f -p 80 -h /tmp/w"
 WEB = {

@@ -18,7 +18,7 @@ from django.utils import timezone
 from capabilities.models import AuditEntry, Token
 from capabilities.rules.refusal import Refusal
 from deployments import models as work
-from deployments import worker_interfaces as work_outside
+from deployments import worker_interfaces
 from deployments.browse import services as browsing
 from deployments.engine.advance import deployment_advance
 from dmsweb.accounts.token.services import create_api_token
@@ -57,8 +57,8 @@ class Logs:
     def read(self, *args: Any, **kwargs: Any) -> Iterator[bytes]:
         yield b"one\n"
 
-    def part(self, *args: Any, **kwargs: Any) -> work_outside.LogChunk:
-        return work_outside.LogChunk([], end=True)
+    def part(self, *args: Any, **kwargs: Any) -> worker_interfaces.LogChunk:
+        return worker_interfaces.LogChunk([], end=True)
 
     def attempts(self, allocation_id: str) -> list[int]:
         return [1]
@@ -113,16 +113,16 @@ def block_outside_access(folder: Path) -> Iterator[None]:
                 network=Nobody(),
                 repository_open=lambda location: "0" * 64,
             ),
-            work_outside.WorkerInterfaces(
+            worker_interfaces.WorkerInterfaces(
                 logs=Logs(),
                 terminals=Files(),
-                container_name=work_outside.WORKER_INTERFACES.container_name,
+                container_name=worker_interfaces.WORKER_INTERFACES.container_name,
                 files=lambda did: BundleStore.for_owner(folder, did),
                 repository=_no_repository,
             ),
         )
         for interfaces, fake in zip(
-            (node_outside.OUTSIDE, work_outside.WORKER_INTERFACES), fakes, strict=True
+            (node_outside.OUTSIDE, worker_interfaces.WORKER_INTERFACES), fakes, strict=True
         ):
             for name, value in vars(fake).items():
                 patch.setattr(interfaces, name, value)

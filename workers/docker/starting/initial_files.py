@@ -11,7 +11,7 @@ from node.workers.progress import ByteProgress
 from workers.docker.engine import Engine
 from workers.docker.host_files import HostPath
 from workers.docker.projects.folder import LentProject
-from workers.docker.rules import container as provision
+from workers.docker.rules import container as container_rules
 from workers.executors.order import ContainerView, ExecutionRequest
 
 
@@ -23,14 +23,14 @@ def put_initial_files(
     if request.scripts:
         with engine.translate_errors("copying the provision scripts"):
             environment = client.inspect_container(container)["Config"].get("Env") or ()
-            scripts = provision.pack_provision_scripts(
-                request.scripts, provision.list_non_shell_variables(environment)
+            scripts = container_rules.pack_provision_scripts(
+                request.scripts, container_rules.list_non_shell_variables(environment)
             )
             client.put_archive(container, "/", scripts)
     # The engine refuses even an empty archive for a read-only container.
     if files := [file for file in request.workload.files if file.is_inline]:
         with engine.translate_errors("copying the files"):
-            client.put_archive(container, "/", provision.pack_inline_files(files))
+            client.put_archive(container, "/", container_rules.pack_inline_files(files))
     if request.copies:
         with engine.translate_errors("copying files"):
             mount_points = tuple(mount.destination for mount in request.mounts)
@@ -75,7 +75,9 @@ def open_container_view(engine: Engine, container: str) -> ContainerView:
     user, directory = str(config.get("User") or "0"), str(config.get("WorkingDir") or "/")
     # The engine takes as long to read one file as to create the container.
     passwd = b"" if user in ("0", "root") else b"".join(read("/etc/passwd") or ())
-    return ContainerView(provision.resolve_user_ids(user, passwd.decode(errors="replace")), read, directory)
+    return ContainerView(
+        container_rules.resolve_user_ids(user, passwd.decode(errors="replace")), read, directory
+    )
 
 
 def read_container_file(engine: Engine, container: str, path: str) -> Iterator[bytes] | None:
@@ -87,4 +89,4 @@ def read_container_file(engine: Engine, container: str, path: str) -> Iterator[b
             packed, facts = engine.client().get_archive(container, target)
     except NotFound:
         return None
-    return None if facts["mode"] & provision.GO_FOLDER else provision.extract_single_file(packed)
+    return None if facts["mode"] & container_rules.GO_FOLDER else container_rules.extract_single_file(packed)

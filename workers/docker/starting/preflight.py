@@ -22,7 +22,7 @@ from workers.docker import nvidia
 from workers.docker.engine import Engine
 from workers.docker.gpu import choose_gpu_options, must_avoid_toolkit
 from workers.docker.podman import normalize_path_stat
-from workers.docker.rules import container as provision
+from workers.docker.rules import container as container_rules
 from workers.docker.rules.cuda import check_cuda
 from workers.docker.rules.documents import Config, NewContainer, PathFacts
 from workers.docker.rules.limits import drop_unsupported_limits, parse_refused_limits
@@ -75,7 +75,7 @@ def _run_checks(engine: Engine, request: ExecutionRequest, driver: nvidia.Nvidia
 
 def _build_document(engine: Engine, request: ExecutionRequest, driver: nvidia.NvidiaDriver) -> NewContainer:
     engine.client()  # the facts about the engine come with the connection
-    surroundings = provision.HostSettings(
+    surroundings = container_rules.HostSettings(
         network=NO_NETWORK,
         bind_address="",
         pids_max=NUMBERS.container_pids_max,
@@ -86,8 +86,8 @@ def _build_document(engine: Engine, request: ExecutionRequest, driver: nvidia.Nv
         log_driver=engine.traits.log_driver,
     )
     # The scripts may install the command, but they need a shell.
-    entrypoint = provision.wrap_with_provisioning(()) if request.scripts else None
-    document = provision.build_container_document(
+    entrypoint = container_rules.wrap_with_provisioning(()) if request.scripts else None
+    document = container_rules.build_container_document(
         replace(request, ports=(), mounts=()), surroundings, entrypoint=entrypoint
     )
     return drop_unsupported_limits(document, engine.lacks)
@@ -125,7 +125,7 @@ class PreflightContainer:
         for place in places:
             if path_stat := self._stat_path(place):
                 if path_stat["linkTarget"] or (
-                    path_stat["mode"] & 0o111 and not path_stat["mode"] & provision.GO_FOLDER
+                    path_stat["mode"] & 0o111 and not path_stat["mode"] & container_rules.GO_FOLDER
                 ):
                     return
                 existing_path = existing_path or place
@@ -144,7 +144,9 @@ class PreflightContainer:
                 return False
             packed, _ = self._engine.client().get_archive(self._container, path)
             lines = (
-                b"".join(provision.extract_single_file(list(packed))).decode(errors="replace").splitlines()
+                b"".join(container_rules.extract_single_file(list(packed)))
+                .decode(errors="replace")
+                .splitlines()
             )
             if any(line.strip().startswith(f"{name}:") for line in lines):
                 return False

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from deployments.formats.bundle import CACHES_VOLUME
-from workers.docker import folders as rooted
+from workers.docker import folders
 from workers.executors.base import ExecutorError
 from workers.uploads.removal import remove_folder
 from workers.volumes.folders import get_owner_folder, measure_folder_bytes
@@ -68,7 +68,7 @@ def measure_cache_size(folder: Path) -> int:
     try:
         return measure_folder_bytes(folder, strict=True)
     except PermissionError:
-        return rooted.measure_folder_as_root(folder)
+        return folders.measure_folder_as_root(folder)
 
 
 def delete_unused_caches(home: Path, unused_s: float) -> int:
@@ -94,7 +94,7 @@ def delete_unused_caches(home: Path, unused_s: float) -> int:
 def _remove(place: Path) -> None:
     (place / WHOLE).unlink(missing_ok=True)
     if remove_folder(place):
-        rooted.remove_folder_as_root(place)
+        folders.remove_folder_as_root(place)
 
 
 @contextmanager

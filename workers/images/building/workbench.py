@@ -23,7 +23,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.ensemble.workload.model import Workload
 from deployments.ensemble.workload.options import HOST, NO_NETWORK
 from deployments.formats.archives import END
-from deployments.images.dockerfile import parser as rules
+from deployments.images.dockerfile import parser
 from deployments.logs.rules.query import LogQuery
 from deployments.rules.progress import build_image_progress
 from deployments.secrets.rules.masking import MASK, SecretMasks, build_secret_placeholders
@@ -32,7 +32,7 @@ from node.workers.stopping import raise_if_stopping
 from workers.docker import logs
 from workers.docker.engine import FULL_HINT, Engine, describe_api_error
 from workers.docker.proxies import get_build_proxies
-from workers.docker.rules import container as provision
+from workers.docker.rules import container as container_rules
 from workers.docker.rules.documents import (
     Config,
     Container,
@@ -111,7 +111,8 @@ class Workbench:
         self._context = context
         self._log = log
         self._name = (
-            provision.format_container_name(request.node_did, request.execution_id) + provision.BUILD_SUFFIX
+            container_rules.format_container_name(request.node_did, request.execution_id)
+            + container_rules.BUILD_SUFFIX
         )
         self._written = self._checked_bytes = 0
         self._step, self._report_at = "", 0.0
@@ -162,7 +163,7 @@ class Workbench:
 
     def fetch_config(self, image: str) -> Config:
         """Return what containers of an image begin with."""
-        if image == rules.SCRATCH:
+        if image == parser.SCRATCH:
             return {}
         with self._engine.translate_errors("looking for an image of the build"):
             document = self._engine.client().inspect_image(image)  # type: ignore[no-untyped-call]
@@ -176,7 +177,7 @@ class Workbench:
         """
 
         def copy() -> str:
-            if self._engine.traits.podman and image != rules.SCRATCH:
+            if self._engine.traits.podman and image != parser.SCRATCH:
                 plain = self._strip_hidden_triggers(image)
             else:
                 plain = self._strip_triggers(image) if self.fetch_config(image).get("OnBuild") else image
@@ -237,7 +238,7 @@ class Workbench:
             IGNORED: f"{GENERATED_DOCKERFILE}\n{IGNORED}\n".encode(),
         }
         return self._build_archive(
-            _abort_on_refusal(self._context.archive(own, rules.list_context_sources(text))), cached=cached
+            _abort_on_refusal(self._context.archive(own, parser.list_context_sources(text))), cached=cached
         )
 
     def _build_archive(self, archive: Iterator[bytes], *, cached: bool) -> str:
@@ -337,10 +338,10 @@ class Workbench:
             dns_search=service.dns_search,
             dns_opt=service.dns_opt,
             extra_hosts=self.build.extra_hosts,
-            shm_size=self.build.shm_size or provision.DOCKER_SHM_BYTES,
+            shm_size=self.build.shm_size or container_rules.DOCKER_SHM_BYTES,
         )
         bare = replace(self._request, workload=workload, ports=(), mounts=(), copies=(), gpus=(), dns_name="")
-        surroundings = provision.HostSettings(
+        surroundings = container_rules.HostSettings(
             network=network,
             bind_address="",
             pids_max=NUMBERS.container_pids_max,
@@ -349,7 +350,7 @@ class Workbench:
             log_driver=self._engine.traits.log_driver,
             ram_total_bytes=psutil.virtual_memory().total,
         )
-        document = provision.build_container_document(bare, surroundings, entrypoint=command)
+        document = container_rules.build_container_document(bare, surroundings, entrypoint=command)
         # These would become a part of the image.
         return omit_fields(document, ("Labels", "Healthcheck"))
 

@@ -21,7 +21,7 @@ from deployments.ensemble.document import serialize_ensemble
 from deployments.ensemble.parse import parse_ensemble_document
 from deployments.ensemble.parts import extract_ensemble_part
 from deployments.models import Allocation, Bid, BidRequest, Deployment, Job
-from deployments.remote import behaviors as behaviors_remote
+from deployments.remote import behaviors as remote_behaviors
 from deployments.remote.allocation_messages import OfAllocation
 from deployments.remote.messages import BidRequestMessage, Wanted
 from deployments.remote.services import jobs, received_requests
@@ -110,7 +110,7 @@ def test_only_capable_providers_answer_later_waves(
 ) -> None:
     sent: list[int] = []
     monkeypatch.setattr(
-        behaviors_remote, "enqueue_on_commit", lambda task, did, key, nonce, *, queue: sent.append(nonce)
+        remote_behaviors, "enqueue_on_commit", lambda task, did, key, nonce, *, queue: sent.append(nonce)
     )
     impossible = tree()
     impossible["allocations"]["one"]["resources"]["cpu"]["cores"] = 10_000
@@ -118,7 +118,7 @@ def test_only_capable_providers_answer_later_waves(
     for nonce, (wanted, wave) in enumerate([(impossible, 0), (impossible, 1), (tree(), 1)]):
         sample = {"Wave": wave, "Above": 0.0, "Rate": 1.0}
         document = asked_for(wanted, nonce) | {"Sample": sample}
-        behaviors_remote.deployment_request(call, BidRequestMessage.model_validate(document))
+        remote_behaviors.deployment_request(call, BidRequestMessage.model_validate(document))
     assert sent == [0, 2]
 
 

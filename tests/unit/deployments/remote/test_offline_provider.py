@@ -13,7 +13,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.logs.rules.query import LogQuery
 from deployments.models import Deployment, Part
 from deployments.pages.listing import SHOWN_STATES, count_deployments_by_state, load_deployment_listing
-from deployments.remote.services import goodbye as goodbyes
+from deployments.remote.services import goodbye
 from deployments.remote.services.goodbye import record_goodbye
 from deployments.remote.services.routing import route_to_site
 from deployments.removal import services
@@ -291,7 +291,7 @@ def test_refused_request_about_a_volume_names_the_site_that_ended_the_agreement(
 def test_first_refusal_after_the_end_of_the_agreement_ends_the_state_running(here, there, monkeypatch):
     deployment = start_remote_deployment(here, there)
     woken = []
-    monkeypatch.setattr(goodbyes, "enqueue_on_commit", lambda task, key, **options: woken.append(key))
+    monkeypatch.setattr(goodbye, "enqueue_on_commit", lambda task, key, **options: woken.append(key))
     there.refuses["logs"] = Refusal(
         "peer_ended", "this site has ended its agreement with did:key:z", status=403
     )

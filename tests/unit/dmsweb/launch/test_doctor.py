@@ -29,7 +29,7 @@ from dmsweb.launch.report import StartupError
 from tests.support.identity_provider import run_identity_provider
 from tests.support.require import ROOT, require
 from workers.executors.process import cgroups, namespaces
-from workers.firewall import watchdog as watchdog
+from workers.firewall import watchdog
 from workers.networks.router import container as router
 
 NAMES = ["python", "redis", "disk", "ports", "memory", "priority", "clock", "proxy", "docker"]
