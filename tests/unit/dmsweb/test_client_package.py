@@ -119,8 +119,8 @@ print(*sys.modules)"""
     result = run_python(site_packages, tmp_path, code)
     assert result.returncode == 0, result.stderr
     loaded = set(result.stdout.split())
-    files = ROOT.glob("deployments/statements/[a-z]*.py")
-    assert {f"dmsweb._bundled.deployments.statements.{file.stem}" for file in files} - loaded == set()
+    files = (*ROOT.glob("deployments/statements/[a-z]*.py"), *ROOT.glob("deployments/*/statements.py"))
+    assert {f"dmsweb._bundled.deployments.{file.parent.name}.{file.stem}" for file in files} - loaded == set()
     assert loaded & {"pydantic", "yaml"} == set()
 
 
