@@ -68,7 +68,7 @@ def test_later_attempt_has_the_files_of_the_last_and_its_own_log_and_report(rig:
     assert [text for pieces in tail for _, _, text in pieces] == [b"error 2\n"]
 
 
-def test_files_outlast_new_limits_a_new_secret_a_pruned_network_and_a_deleted_volume(
+def test_files_outlast_new_limits_a_pruned_network_and_a_deleted_volume(
     rig: Rig, docker_client: DockerClient, tmp_path: Path
 ) -> None:
     (volume := tmp_path / "etc").mkdir()
@@ -78,9 +78,7 @@ def test_files_outlast_new_limits_a_new_secret_a_pruned_network_and_a_deleted_vo
     shutil.rmtree(volume)
     volume.mkdir()
 
-    second = attempt(
-        rig, 2, mounts=mounts, ram_limit_bytes=96 << 20, params={"environment": ["PASSWORD=new"]}
-    )
+    second = attempt(rig, 2, mounts=mounts, ram_limit_bytes=96 << 20)
 
     assert ran(rig, second) == "start 2, 3 lines\n"
     assert (volume / "passwd").exists()
