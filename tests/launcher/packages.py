@@ -82,6 +82,7 @@ GROUPS = {
             "/usr/lib/grub/i386-pc/boot.img": "grub-pc-bin",
             "/usr/lib/grub/x86_64-efi/linux.mod": "grub-efi-amd64-bin",
             "/usr/share/OVMF/OVMF_CODE_4M.fd": "ovmf",
+            "mformat": "mtools",
             "sfdisk": "fdisk",
             "dropbear": "dropbear-bin",
         }
