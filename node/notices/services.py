@@ -20,7 +20,7 @@ from node.notices.selectors import format_notices_group, list_operators
 from node.pages.live import publish_live_update
 from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
-SWEEP: Final = "workers.notices.tasks.sweep"
+SWEEP: Final = "workers.notice.tasks.sweep"
 KEY_MAX: Final = 200
 TITLE_MAX: Final = 200
 PATH_MAX: Final = 500

@@ -24,7 +24,7 @@ def sweep() -> None:
         send_once(deliver.name, key, queue=NETWORK_QUEUE)
 
 
-@shared_task
+@shared_task(name="workers.notice.tasks.deliver")
 @NOTICES(build_holder_lookup(Channel))
 @run_exclusively
 def deliver(channel_pk: int) -> None:

@@ -82,7 +82,7 @@ SITE_SCHEDULE: dict[str, BeatEntry] = {
     "unknown-volumes": every("workers.tasks.volumes.search", NUMBERS.volume_idle_s, "network"),
     "volume-backups": every("workers.tasks.transfers.backups", NUMBERS.volume_remote_s, "network"),
     "transfers": every("workers.tasks.transfers.sweep", NUMBERS.transfer_retry_s, "network"),
-    "notices": every("workers.notices.tasks.sweep", NUMBERS.notice_look_s, "network"),
+    "notices": every("workers.notice.tasks.sweep", NUMBERS.notice_look_s, "network"),
     "costs": every("workers.tasks.costs.look", NUMBERS.costs_look_s, "network"),
     "outgoing": every("workers.tasks.peers.deliver", NUMBERS.outgoing_look_s, "network"),
 }
