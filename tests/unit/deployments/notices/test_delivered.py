@@ -28,6 +28,7 @@ from node.notices.alarms import notify_expiring_grants, notify_lost_sites
 from node.notices.rules.kinds import NOTICE_KIND_INFO, Kind
 from node.outside import OUTSIDE
 from node.peers.rules.delivery import Unreachable
+from node.peers.services.peers import record_agreement_state
 from node.workers.services import mark_lost_nodes, record_heartbeat
 from tests.support.backups import set_up_repository
 from tests.support.deployments import notice_causes, updates
@@ -101,6 +102,7 @@ def trouble_with_site(site: LocalSite, patch: pytest.MonkeyPatch, folder: Path) 
         register_provider(site, there)
         peers.greet_back(Peer.objects.get().pk)
     notify_lost_sites(timezone.now() + timedelta(minutes=5), with_lost_work=())
+    record_agreement_state(Peer.objects.get(), has_ended=True)
     Leadership.objects.create(holder=site.node.peer_id, announced=lost.peer_id, since=timezone.now())
     announce_new_leader(site.node, timezone.now())
 
