@@ -325,7 +325,7 @@ def check_reversal(tables: Apps, local_key: str) -> None:
     with pytest.raises(IrreversibleError):
         reverse(tables, editor)
     with transaction.atomic():
-        for model in ("Share", "Part", "Job", "Allocation"):
+        for model in ("Part", "Job", "Allocation"):
             tables.get_model("deployments", model).objects.exclude(deployment=local_key).delete()
         # The next migration drops these columns, and its reversal leaves them empty.
         deployments.objects.update(source="", ensemble={})
