@@ -333,7 +333,7 @@ def check_reversal(tables: Apps, local_key: str) -> None:
         reverse(tables, editor)
         local = deployments.objects.get(pk=local_key)
         assert set(local.ensemble["V1"]["allocations"]) == {"a", "b"} and local.source
-        assert [row.start_wanted for row in local.allocations.all()] == [True, True]
+        assert [row.start_wanted for row in local.instances.all()] == [True, True]
         transaction.set_rollback(True)
 
 
@@ -349,7 +349,8 @@ def test_engine_continues_from_every_state_of_release_0_2(subtests: pytest.Subte
         for steps in begun.values():
             next(steps)
         state = migrate(state, CONVERSION)
-        check_reversal(state.apps, keys[restarting])
+        # The state's own models are partly those of earlier steps, and cannot be used together.
+        check_reversal(ProjectState(state.models).apps, keys[restarting])
     finally:
         migrate(state)
     for case, steps in begun.items():
