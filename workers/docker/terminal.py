@@ -275,7 +275,10 @@ def _run_inside(engine: Engine, container: str, argv: list[str], user: str) -> N
 def supports_console_size(engine: Engine) -> bool:
     """Say whether the engine can set the size of a terminal before the command runs."""
     version = str(engine.client().api_version)
-    return tuple(int(part) for part in version.split(".")[:2]) >= CONSOLE_SIZE_API
+    # Podman names a version of the API that has the member, but may run the command before it sets the size.
+    return (
+        not engine.traits.podman and tuple(int(part) for part in version.split(".")[:2]) >= CONSOLE_SIZE_API
+    )
 
 
 def iter_socket_chunks(connection: socket.socket, buffered: bytes) -> Iterator[bytes]:
