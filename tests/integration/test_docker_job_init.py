@@ -14,7 +14,7 @@ from deployments.formats.input_report import REPORT_VARIABLE, format_input_repor
 from deployments.worker_interfaces import ExecCommand
 from tests.integration.docker_rig import Rig, wait_for
 from workers.executors.base import Cause
-from workers.images.base import WITH_PYTHON
+from workers.images.base import WITH_PYTHON, ensure_base_image
 
 TRAINING = "trap 'sleep 0.3; echo saved; exit 0' {signal}; echo ready; while :; do sleep 0.05; done"
 ON_TERM = TRAINING.format(signal="TERM")
@@ -49,6 +49,12 @@ finally:
 DESCRIBE = (
     "grep -E '^Sig(Blk|Ign)' /proc/self/status; ls /proc/self/fd; env | grep -v HOSTNAME | sort; id; pwd"
 )
+
+
+@pytest.fixture(scope="module", autouse=True)
+def image_with_python(docker_client: DockerClient) -> None:
+    """A job cannot make the node build this image."""
+    ensure_base_image(docker_client.api, timeout_s=120, reference=WITH_PYTHON)
 
 
 def start_training(rig: Rig, *command: str, **changes: Any) -> str:
