@@ -49,7 +49,7 @@ import sys
 from pathlib import Path
 
 if __name__ == "__main__":
-    from dmsweb.cli.compose.translate import converted
+    from dmsweb.cli.deployment.translate import converted
     from dmsweb.cli.files.luggage import Luggage as Uploads
     from dmsweb.cli.files.scan import scan
     keyword = "luggage"

@@ -160,7 +160,7 @@ def test_gossip_arrives_and_is_paced_so_that_nothing_is_lost():
 
 def test_publishing_fails_rather_than_loses_a_message_while_no_peer_takes_any(monkeypatch):
     numbers = replace(NUMBERS, p2p_queue_max=16, p2p_publish_wait_s=0.3)
-    for module in ("host", "broadcasts.gossip"):
+    for module in ("host", "gossip"):
         monkeypatch.setattr(f"workers.p2p.loop.{module}.NUMBERS", numbers)
     made = record_results(monkeypatch, main, "build_host")
     with run_hosts() as make:
