@@ -8,7 +8,7 @@ from dmsweb.client import answers
 PATHS_SHOWN = 5
 
 
-def describe_remaining_access(routes: Iterable[answers.CapWay]) -> list[str]:
+def describe_remaining_access(routes: Iterable[answers.PermissionsWay]) -> list[str]:
     """Return for each way who gets in, for what, and the command that closes it."""
     lines = []
     for route in routes:
@@ -21,7 +21,7 @@ def describe_remaining_access(routes: Iterable[answers.CapWay]) -> list[str]:
     return lines
 
 
-def print_remaining_access(out: Output, summary: str, routes: Iterable[answers.CapWay]) -> None:
+def print_remaining_access(out: Output, summary: str, routes: Iterable[answers.PermissionsWay]) -> None:
     """Print what was done, and then the ways that stay open."""
     for line in (summary, *describe_remaining_access(routes)):
         out.print_line(line)

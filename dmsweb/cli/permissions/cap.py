@@ -110,10 +110,10 @@ def is_token_key(text: str) -> bool:
     return text.startswith("did:") and text.count("#") == 2
 
 
-def list_remaining_access(taken: Iterable[tuple[str, Sequence[str]]]) -> list[answers.CapWay]:
+def list_remaining_access(taken: Iterable[tuple[str, Sequence[str]]]) -> list[answers.PermissionsWay]:
     """Return the ways by which each DID still has at this site the paths that were taken from it."""
     return [
-        cast("answers.CapWay", route.wire())
+        cast("answers.PermissionsWay", route.wire())
         for did, paths in taken
         for route in list_remaining_access_routes(did, paths)
     ]
