@@ -12,6 +12,7 @@ from pathlib import Path
 from django.utils import timezone
 
 from capabilities.rules.atomic_files import PRIVATE, open_replacement
+from capabilities.rules.file_locks import hold_file_lock
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import get_release_version
 from dmsweb.backup import archive, databases
@@ -40,7 +41,6 @@ from dmsweb.backup.running_jobs import RunningJobsBackup, save_running_jobs
 from dmsweb.database import schema
 from dmsweb.home import Home
 from node.backups.services import read_site_did_column
-from node.workers.locks import hold_file_lock
 from workers.backups.access import get_backup_work_path, use_scratch_folder
 
 

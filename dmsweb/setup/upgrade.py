@@ -8,6 +8,7 @@ from pathlib import Path
 
 from django.conf import settings
 
+from capabilities.rules.file_locks import hold_file_lock
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.backup.databases import dump_databases
@@ -17,7 +18,6 @@ from dmsweb.launch.processes import members, table
 from dmsweb.setup.completeness import require_matching_home
 from dmsweb.setup.hosts import has_several_hosts
 from node.hosts.rules.lease import get_own_leader_term
-from node.workers.locks import hold_file_lock
 
 COPY = "before-change"
 # The new copy has this name until it is whole. Backups leave such folders out.

@@ -9,7 +9,7 @@ from typing import Final
 from django.conf import settings
 from prometheus_client import Counter, Histogram, values
 
-from node.workers.locks import lock_file_until_exit
+from capabilities.rules.file_locks import lock_file_until_exit
 
 SECONDS: Final = (0.005, 0.02, 0.1, 0.5, 2.0, 10.0, 60.0)
 # The size with which the library creates its files.

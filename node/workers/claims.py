@@ -17,7 +17,7 @@ from django.db import models
 from django.db.models import Q, QuerySet
 from django.utils import timezone
 
-from node.workers.locks import hold_file_lock_if_free, try_lock_file
+from capabilities.rules.file_locks import hold_file_lock_if_free, try_lock_file
 from node.workers.stopping import Interrupted, raise_if_stopping
 
 OWNER: Final = "worker-"

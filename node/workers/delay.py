@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
-from node.workers.locks import is_file_locked
+from capabilities.rules.file_locks import is_file_locked
 
 NODE_LOCK: Final = "node.lock"
 DUE: Final = "due."

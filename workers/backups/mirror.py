@@ -11,11 +11,11 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.file_locks import hold_file_lock_if_free, try_lock_file
 from capabilities.rules.full_disk import measure_free_bytes
 from deployments.worker_interfaces import ExecCommand
 from node.machines.rules.quantities import format_byte_size
 from node.models import Volume
-from node.workers.locks import hold_file_lock_if_free, try_lock_file
 from node.workers.stopping import sleep_unless_stopping
 from workers.backups import owners
 from workers.backups.access import get_backup_work_path

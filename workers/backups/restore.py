@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.file_locks import hold_file_lock_if_free
 from capabilities.rules.refusal import Refusal
 from deployments.backups.services import require_restore_target
 from deployments.models import Transfer
@@ -22,7 +23,6 @@ from node.backups.models import Snapshot
 from node.backups.rules.snapshots import SnapshotFile
 from node.machines.rules.quantities import format_byte_size
 from node.models import Volume
-from node.workers.locks import hold_file_lock_if_free
 from node.workers.stopping import raise_if_stopping
 from workers.backups import owners
 from workers.backups.access import get_backup_work_path, open_site_repository

@@ -14,6 +14,7 @@ from pathlib import Path
 from docker.errors import APIError, NotFound
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.file_locks import hold_file_lock
 from capabilities.rules.full_disk import record_engine_roots
 from deployments.browse.rules import INTERRUPT, PAUSE
 from deployments.ensemble.model import AllocationType
@@ -28,7 +29,6 @@ from deployments.worker_interfaces import ExecCommand, Terminal
 from node.firewall.rules.egress import Egress
 from node.machines.rules.engines import LINKS, SUBPATHS
 from node.machines.rules.gpus import get_gpu_root
-from node.workers.locks import hold_file_lock
 from workers.browse.output_terminal import OutputTerminal
 from workers.docker import archive, browse, causes, events, logs, terminal, usage
 from workers.docker import recording as recorded

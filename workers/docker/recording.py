@@ -31,11 +31,11 @@ from pathlib import Path
 from urllib.parse import quote
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.file_locks import hold_file_lock, is_file_locked
 from deployments.logs.rules.query import LogQuery, to_epoch_ns
 from deployments.logs.rules.redraws import drop_overdrawn_pieces
 from deployments.logs.rules.text import NOTICE, LogPiece, build_lost_notice
 from deployments.secrets.rules.masking import MASK, NO_MASKS, SecretMasks, StreamReplacer
-from node.workers.locks import hold_file_lock, is_file_locked
 from workers.docker import logs
 from workers.docker.engine import Engine
 from workers.docker.hijack import open_hijacked_stream

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
 
-from node.workers.locks import hold_file_lock
+from capabilities.rules.file_locks import hold_file_lock
 
 DIGEST: Final = "digest"
 

@@ -9,8 +9,8 @@ from typing import Final
 
 from docker.errors import NotFound
 
+from capabilities.rules.file_locks import hold_file_lock
 from node.firewall.rules.egress import Egress, Reach
-from node.workers.locks import hold_file_lock
 from workers.docker.engine import Engine
 from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.firewall import bridges, rules

@@ -13,8 +13,8 @@ from typing import Final
 
 from docker.errors import NotFound
 
+from capabilities.rules.file_locks import hold_file_lock
 from node.firewall.rules.egress import FirewallVerification
-from node.workers.locks import hold_file_lock
 from workers.docker.engine import Engine
 from workers.docker.rules.container import format_container_name
 from workers.docker.rules.documents import HostConfig

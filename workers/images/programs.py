@@ -11,7 +11,7 @@ from typing import Final
 from docker.errors import ImageNotFound
 
 from capabilities.config.numbers import NUMBERS
-from node.workers.locks import hold_file_lock
+from capabilities.rules.file_locks import hold_file_lock
 from workers.docker.engine import Engine
 from workers.images import base
 from workers.images.base_files import BaseImageLayer, list_shared_libraries

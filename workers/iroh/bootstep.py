@@ -14,8 +14,8 @@ from celery import bootsteps
 from django.conf import settings
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.file_locks import lock_file_until_exit
 from node.wake import NETWORK_QUEUE
-from node.workers.locks import lock_file_until_exit
 from workers.iroh.addresses import PORT_FILE
 from workers.iroh.control import SOCKET
 from workers.iroh.runner import CLOSE_S, EndpointRunner

@@ -15,12 +15,12 @@ from django.conf import settings
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.connections import close_database_connection
+from capabilities.rules.file_locks import hold_file_lock
 from capabilities.rules.legacy_text import is_gap_notice
 from deployments.logs.rules.query import LogQuery
 from deployments.logs.rules.text import NOTICE, LogPiece
 from deployments.models import Allocation
 from deployments.secrets.services import load_secret_masks
-from node.workers.locks import hold_file_lock
 from node.workers.stopping import raise_if_stopping
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.registry import get_executors

@@ -21,7 +21,7 @@ from docker.errors import APIError, NotFound
 from docker.types import IPAMConfig, IPAMPool
 
 from capabilities.rules.atomic_files import write_atomically
-from node.workers.locks import hold_file_lock
+from capabilities.rules.file_locks import hold_file_lock
 from workers.docker.engine import Engine, describe_api_error
 from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.firewall.bridges import build_latch_options

@@ -16,6 +16,7 @@ from django.conf import settings
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.file_locks import hold_file_lock
 from deployments.bids.services.bid_terms import resolve_public_hosts
 from deployments.ensemble.workload.networks import Network
 from deployments.firewall.selectors import compute_deployment_egress
@@ -26,7 +27,6 @@ from deployments.rules.states import ALLOCATION_TERMINAL, UNFINISHED
 from deployments.versions.selectors import find_readable_ensemble
 from node.models import Node
 from node.selectors import get_local_node_ids
-from node.workers.locks import hold_file_lock
 from workers.executors.base import Executor, ExecutorError, NetworkMembership
 from workers.executors.registry import get_executors
 from workers.probes.network import detect_outbound_address, detect_own_address

@@ -15,10 +15,10 @@ from django.conf import settings
 from django.db import connections
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.file_locks import lock_file_until_exit
 from node.peers.rules import hosting
 from node.peers.services.network import has_libp2p_only_peer
 from node.wake import NETWORK_QUEUE
-from node.workers.locks import lock_file_until_exit
 from workers.runtime.queues import list_consumed_queues
 lazy from workers.p2p.host_runner import HostRunner
 

@@ -16,6 +16,7 @@ from django.conf import settings
 from django.db.models import QuerySet
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.file_locks import hold_file_lock
 from capabilities.rules.full_disk import measure_free_bytes
 from capabilities.rules.refusal import Refusal
 from deployments.formats.archives import InvalidArchiveError, open_archive_file
@@ -27,7 +28,6 @@ from node.models import StoredFile
 from node.storage.rules import DEPLOYMENTS
 from node.storage.selectors import is_storage_in_use, list_stored_files
 from node.storage.services import drop_stored_files
-from node.workers.locks import hold_file_lock
 from workers.logs.storage import PREFIX, RESULTS_ARCHIVE, get_allocation_log_folder, get_logs_root
 from workers.results.archive_import import import_archive
 from workers.results.builder import ResultsBuilder

@@ -12,6 +12,7 @@ from django.conf import settings
 from django.db.models import QuerySet
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.file_locks import hold_file_lock, try_lock_file
 from deployments.code.uploads import list_job_upload_digests
 from deployments.formats.bundle import FILES_VOLUME, iter_chunk_sizes
 from deployments.formats.entries import BUNDLE_CHUNK_BYTES, SIZE_MAX, BundleEntry
@@ -21,7 +22,6 @@ from deployments.results.rules.descriptions import PATHS_FILE
 from deployments.uploads.services import list_file_digests_in_use, list_rollback_file_digests
 from node.models import Volume
 from node.selectors import local_node
-from node.workers.locks import hold_file_lock, try_lock_file
 from workers.browse.flush import flush_folder
 from workers.browse.tree import sync_file_system
 from workers.caches.results import ResultsCache

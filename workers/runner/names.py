@@ -12,6 +12,7 @@ from contextlib import contextmanager, suppress
 from django.conf import settings
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.file_locks import hold_file_lock
 from deployments.models import Allocation
 from deployments.networks.names import (
     find_layout_executor,
@@ -21,7 +22,6 @@ from deployments.networks.names import (
 )
 from deployments.rules.progress import NO_PROGRESS
 from node.selectors import get_local_node_ids
-from node.workers.locks import hold_file_lock
 from workers.executors.base import ExecutorError
 from workers.executors.registry import get_executors
 from workers.firewall.egress import apply_deployment_egress

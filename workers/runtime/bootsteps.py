@@ -17,11 +17,11 @@ from django.db import Error as DatabaseFault
 from django.db import close_old_connections
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.file_locks import lock_file_until_exit
 from node.logger import services as logger_settings
 from node.models import Node
 from node.wake import EXECUTOR
 from node.workers.delay import NODE_LOCK
-from node.workers.locks import lock_file_until_exit
 from node.workers.stopping import STOPPING
 from workers.runtime import lifecycle
 from workers.runtime.beat import Scheduler

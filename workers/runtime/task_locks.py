@@ -13,7 +13,7 @@ from typing import Final
 from celery import current_task
 from django.conf import settings
 
-from node.workers.locks import hold_file_lock_if_free
+from capabilities.rules.file_locks import hold_file_lock_if_free
 
 LEFT_OVER_S: Final = 24 * 3600
 

@@ -19,10 +19,10 @@ from urllib.parse import quote, unquote
 
 from django.conf import settings
 
+from capabilities.rules.file_locks import hold_file_lock
 from deployments.app_templates.library import SITE_TEMPLATES_FOLDER
 from node.storage.rules import TEMPLATES
 from node.storage.selectors import find_current_storage, is_storage_in_use, list_stored_files
-from node.workers.locks import hold_file_lock
 from workers.storage import objects
 from workers.storage.access import require_storage_marker, run_storage_operations
 from workers.storage.objects import ObjectUpload

@@ -13,9 +13,9 @@ from pathlib import Path
 import httpcore
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.file_locks import hold_file_lock_when_free
 from capabilities.rules.refusal import Refusal
 from node.machines.rules.quantities import format_byte_size, format_mebibytes
-from node.workers.locks import hold_file_lock_when_free
 from node.workers.progress import ByteProgress
 from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
 from workers.uploads.store import BundleStore

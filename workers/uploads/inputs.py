@@ -14,6 +14,7 @@ from pathlib import Path
 
 from django.conf import settings
 
+from capabilities.rules.file_locks import hold_file_lock_if_free
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.fields.volumes import iter_required_folders
 from deployments.formats.bundle import Bundle
@@ -25,7 +26,6 @@ from deployments.rules.progress import Progress
 from deployments.rules.states import Desired
 from deployments.services.timeline import record_node_notice
 from node.machines.services.ledger import clear_reservation_expiry
-from node.workers.locks import hold_file_lock_if_free
 from node.workers.progress import Reporter, publish_progress, relay_progress
 from node.workers.rules import is_on_worker_node
 from node.workers.stopping import sleep_unless_stopping

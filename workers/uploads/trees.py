@@ -11,6 +11,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
+from capabilities.rules.file_locks import hold_file_lock_if_free
 from deployments.formats.archives import build_entry_header, coalesce_chunks
 from deployments.formats.entries import (
     FILE,
@@ -20,7 +21,6 @@ from deployments.formats.entries import (
     decode_file_name,
     parse_mtime_ns,
 )
-from node.workers.locks import hold_file_lock_if_free
 from node.workers.progress import ByteProgress, Reporter, ignore_progress, publish_progress, relay_progress
 from node.workers.stopping import sleep_unless_stopping
 from workers.executors.order import VOLUME_SEED_PATH, ContainerView

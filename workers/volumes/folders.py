@@ -19,6 +19,7 @@ from typing import Any
 
 import psutil
 
+from capabilities.rules.file_locks import hold_file_lock_when_free
 from deployments.formats.bundle import FILES_VOLUME, MANAGED_VOLUMES
 from deployments.rules.host_paths import is_engine_socket
 from node.allowances.rules import (
@@ -30,7 +31,6 @@ from node.allowances.rules import (
 )
 from node.storage.rules import UPLOADS
 from node.volumes.person_keys import derive_keeper_folder
-from node.workers.locks import hold_file_lock_when_free
 from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import Mount

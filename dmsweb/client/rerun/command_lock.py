@@ -5,8 +5,8 @@ from contextlib import ExitStack, suppress
 from functools import cache, partial
 from typing import Final
 
+from capabilities.rules.file_locks import hold_file_lock_when_free
 from dmsweb.client.session import SiteSession
-from node.workers.locks import hold_file_lock_when_free
 
 RETRY_S: Final = 0.05
 

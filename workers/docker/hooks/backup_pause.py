@@ -16,7 +16,7 @@ from typing import Final
 from docker.errors import APIError
 
 from capabilities.config.numbers import NUMBERS
-from node.workers.locks import try_lock_file
+from capabilities.rules.file_locks import try_lock_file
 from workers.docker.engine import Engine, describe_api_error
 from workers.docker.hooks.exec_lock import ExecLock
 from workers.executors.base import Cause, ExecutorError

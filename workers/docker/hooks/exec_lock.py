@@ -14,7 +14,7 @@ from typing import Final
 
 from docker.errors import NotFound
 
-from node.workers.locks import hold_file_lock
+from capabilities.rules.file_locks import hold_file_lock
 from workers.docker.engine import Engine
 from workers.executors.base import Cause, ExecutorError
 

@@ -21,9 +21,9 @@ from pathlib import Path, PurePosixPath
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.file_locks import hold_file_lock_if_free, hold_file_lock_when_free
 from deployments.formats.entries import BundleEntry
 from node.volumes.rules import JOB_CACHE_VOLUME
-from node.workers.locks import hold_file_lock_if_free, hold_file_lock_when_free
 from node.workers.stopping import Interrupted, sleep_unless_stopping
 from workers.caches.folders import IDLE_PROJECTS
 from workers.docker.archive import open_container_archive

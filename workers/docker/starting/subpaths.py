@@ -19,7 +19,7 @@ from django.conf import settings
 from docker.errors import APIError
 
 from capabilities.config.numbers import NUMBERS
-from node.workers.locks import hold_file_lock
+from capabilities.rules.file_locks import hold_file_lock
 from workers.docker.engine import Engine
 from workers.docker.hijack import open_hijacked_stream
 from workers.docker.rules.documents import Container, NewContainer, NewMount

@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from capabilities.rules.backoff import compute_backoff_s
+from capabilities.rules.file_locks import hold_file_lock
 from deployments.worker_interfaces import ExecCommand
-from node.workers.locks import hold_file_lock
 from workers.executors import sessions
 from workers.executors.base import Cause, ExecutorError
 

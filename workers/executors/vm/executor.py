@@ -5,9 +5,9 @@ from dataclasses import replace
 from functools import cached_property
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.file_locks import hold_file_lock
 from deployments.ensemble.workload.virtual_machine import KVM, UEFI
 from deployments.worker_interfaces import ExecCommand, Terminal
-from node.workers.locks import hold_file_lock
 from workers.docker.executor import DockerExecutor
 from workers.docker.rules.documents import Container
 from workers.executors.base import (

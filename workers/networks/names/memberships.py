@@ -12,10 +12,10 @@ from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 from typing import Final
 
+from capabilities.rules.file_locks import hold_file_lock
 from deployments.ensemble.workload.networks import DEFAULT_NETWORK, Network
 from deployments.networks.rules.pool import PREFIX
 from deployments.networks.rules.wire import Holding, Name, NetworkMember, NetworkPlan, Report, Segment
-from node.workers.locks import hold_file_lock
 from workers.docker.engine import Engine
 from workers.docker.rules import documents
 from workers.executors.base import Cause, ExecutorError, NetworkMembership

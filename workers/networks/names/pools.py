@@ -12,7 +12,7 @@ from ipaddress import IPv4Network
 from itertools import chain
 from pathlib import Path
 
-from node.workers.locks import hold_file_lock
+from capabilities.rules.file_locks import hold_file_lock
 from workers.networks.names.machine_shares import SegmentShare
 
 # A name keeps so many of its latest addresses, besides those that it had when a neighbour started.

@@ -11,8 +11,8 @@ from docker.errors import APIError, DockerException, ImageNotFound
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.backoff import compute_backoff_s
+from capabilities.rules.file_locks import hold_file_lock
 from deployments.ensemble.workload.options import NO_NETWORK
-from node.workers.locks import hold_file_lock
 from workers.docker.engine import Engine
 from workers.docker.rules.container import CONTAINER_NETWORK_PREFIX
 from workers.docker.rules.documents import HostConfig, NewContainer

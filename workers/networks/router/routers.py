@@ -9,8 +9,8 @@ from typing import Final
 
 from docker.errors import APIError, DockerException
 
+from capabilities.rules.file_locks import hold_file_lock
 from deployments.networks.rules.wire import Endpoint, NetworkPlan, Report
-from node.workers.locks import hold_file_lock
 from workers.docker.engine import Engine
 from workers.executors.base import EXECUTOR, LABEL, Cause, ExecutorError
 from workers.images import base

@@ -7,6 +7,7 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
+from capabilities.rules.file_locks import try_lock_file
 from dmsweb.home import Home
 from dmsweb.launch import control
 from node.models import Node
@@ -14,7 +15,6 @@ from node.notices.alarms import notify_if_site_late
 from node.notices.models import Notice
 from node.status.metrics import render_prometheus_metrics
 from node.workers import delay
-from node.workers.locks import try_lock_file
 from node.workers.selectors import LOST, compute_node_state
 from node.workers.services import mark_lost_nodes
 

@@ -11,6 +11,7 @@ from django.utils import timezone
 from capabilities.audit.services import seal_pending_entries
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import AuditEntry
+from capabilities.rules.file_locks import try_lock_file
 from deployments import models as work
 from dmsweb.celery import app
 from dmsweb.home import Home
@@ -18,7 +19,6 @@ from node import models as machine
 from node.firewall.rules.egress import FirewallVerification
 from node.wake import format_node_queue
 from node.workers import delay
-from node.workers.locks import try_lock_file
 from tests.support.node.hardware import make_node
 from tests.support.web.generated_requests import block_outside_access, create_rows_of_every_kind
 from workers.executors.base import ExecutorError

@@ -9,7 +9,7 @@ from contextlib import ExitStack
 import pytest
 from celery import Celery
 
-from node.workers.locks import hold_file_lock_if_free, hold_file_lock_when_free, is_file_locked
+from capabilities.rules.file_locks import hold_file_lock_if_free, hold_file_lock_when_free, is_file_locked
 from workers.runtime.task_locks import remove_stale_task_locks, run_exclusively
 
 HOLD = """
