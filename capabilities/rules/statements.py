@@ -9,7 +9,6 @@ these, or `X | None`.
 
 import dataclasses
 import importlib
-from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from datetime import datetime
 from enum import Enum
@@ -37,14 +36,15 @@ class StatementDocument(TypedDict):
     fields: dict[str, JsonValue]
 
 
-class Statement(ABC):
+class Statement:
     """Something that has happened, or the reason of a state. Declare a kind with `@statement`."""
 
     code: ClassVar[str]
+    sentence_template: ClassVar[str]
 
-    @abstractmethod
     def describe(self) -> str:
         """Return the sentence, without a capital letter or a full stop, so that another can contain it."""
+        return self.sentence_template.format_map(vars(self))
 
     def __str__(self) -> str:
         return self.describe()
@@ -71,8 +71,13 @@ STATEMENT_TYPES: dict[str, type[Statement]] = {}
 
 
 @dataclass_transform(frozen_default=True)
-def statement[StatementT: Statement](code: str) -> Callable[[type[StatementT]], type[StatementT]]:
+def statement[StatementT: Statement](
+    code: str, template: str = ""
+) -> Callable[[type[StatementT]], type[StatementT]]:
     """Make a class a frozen dataclass, and register it under a code.
+
+    `template` is the sentence, with the names of fields in braces as for `str.format`. A class whose sentence needs
+    logic overrides `describe` instead.
 
     Programs and other sites read codes and fields. So neither is renamed once released, and a new field has a default.
     """
@@ -80,7 +85,10 @@ def statement[StatementT: Statement](code: str) -> Callable[[type[StatementT]], 
     def register(statement_type: type[StatementT]) -> type[StatementT]:
         if code in STATEMENT_TYPES:
             raise ValueError(f"{statement_type} and {STATEMENT_TYPES[code]} have the same code: {code}")
+        if bool(template) == ("describe" in vars(statement_type)):
+            raise TypeError(f"{statement_type} needs either a template or a method `describe`")
         statement_type.code = code
+        statement_type.sentence_template = template
         STATEMENT_TYPES[code] = statement_type
         return dataclasses.dataclass(frozen=True)(statement_type)
 

@@ -5,22 +5,16 @@ from datetime import datetime
 from capabilities.rules.statements import Statement, statement
 
 
-@statement("array_storing_tasks")
+@statement("array_storing_tasks", "its tasks are being stored")
 class ArrayStoringTasks(Statement):
     """The array does not have all its tasks yet."""
 
-    def describe(self) -> str:
-        return "its tasks are being stored"
 
-
-@statement("array_cancelled")
+@statement("array_cancelled", "cancelled by {person}")
 class ArrayCancelled(Statement):
     """A person has cancelled the array."""
 
     person: str
-
-    def describe(self) -> str:
-        return f"cancelled by {self.person}"
 
 
 @statement("array_stalled")
@@ -35,11 +29,8 @@ class ArrayStalled(Statement):
         return f"{stalled}: {self.cause}" if self.cause else stalled
 
 
-@statement("task_machine_lost")
+@statement("task_machine_lost", "its machine {machine} was lost")
 class TaskMachineLost(Statement):
     """The machine of a task's try has not answered for too long."""
 
     machine: str
-
-    def describe(self) -> str:
-        return f"its machine {self.machine} was lost"

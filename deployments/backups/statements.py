@@ -7,25 +7,19 @@ from deployments.backups.rules import describe_backup_age, format_recovery_time
 from deployments.statements.groups import format_group_names
 
 
-@statement("paused_for_backup")
+@statement("paused_for_backup", "{service} was paused for a backup for {duration_s:.1f} s")
 class PausedForBackup(Statement):
     """A service stood still while a backup read its last changes."""
 
     service: str
     duration_s: float
 
-    def describe(self) -> str:
-        return f"{self.service} was paused for a backup for {self.duration_s:.1f} s"
 
-
-@statement("backup_without_dump")
+@statement("backup_without_dump", "a backup has got no dump: {error}")
 class BackupWithoutDump(Statement):
     """The backup command of a sleeping deployment could not run."""
 
     error: str
-
-    def describe(self) -> str:
-        return f"a backup has got no dump: {self.error}"
 
 
 @statement("volume_restoring")
@@ -63,7 +57,11 @@ class VolumeRestored(Statement):
         )
 
 
-@statement("volume_recreated")
+@statement(
+    "volume_recreated",
+    "the volume {volume} begins empty on {machine}, because its service leaves it out of backups; the one "
+    "on {lost_machine} is kept as {kept_as}",
+)
 class VolumeRecreated(Statement):
     """An empty volume takes the place of the one on `lost_machine`, which has no backups."""
 
@@ -71,12 +69,6 @@ class VolumeRecreated(Statement):
     machine: str
     lost_machine: str
     kept_as: str
-
-    def describe(self) -> str:
-        return (
-            f"the volume {self.volume} begins empty on {self.machine}, because its service leaves it out of backups; "
-            f"the one on {self.lost_machine} is kept as {self.kept_as}"
-        )
 
 
 @statement("recovery_blocked")
@@ -91,22 +83,18 @@ class RecoveryBlocked(Statement):
         return f"{format_group_names([self.group])} waits for {self.machine}, which has its volumes: {self.cause}"
 
 
-@statement("volumes_on_other_site")
+@statement(
+    "volumes_on_other_site", "a backup takes the place of a volume only if that is on a machine of this site"
+)
 class VolumesOnOtherSite(Statement):
     """The lost machine belongs to another site."""
 
-    def describe(self) -> str:
-        return "a backup takes the place of a volume only if that is on a machine of this site"
 
-
-@statement("volumes_used_by_service")
+@statement("volumes_used_by_service", "{service} may still use them there")
 class VolumesUsedByService(Statement):
     """A service of the same deployment may still run on the lost machine."""
 
     service: str
-
-    def describe(self) -> str:
-        return f"{self.service} may still use them there"
 
 
 @statement("volumes_used_by_deployment")
@@ -119,32 +107,23 @@ class VolumesUsedByDeployment(Statement):
         return f"the deployment {self.deployment_id[:8]} may still use them there"
 
 
-@statement("volume_restored_for_other")
+@statement("volume_restored_for_other", "the volume {volume} is being restored for other work")
 class VolumeRestoredForOther(Statement):
     """Another group recovers with the same volume."""
 
     volume: str
 
-    def describe(self) -> str:
-        return f"the volume {self.volume} is being restored for other work"
 
-
-@statement("volume_without_backup")
+@statement("volume_without_backup", "the volume {volume} has no backup")
 class VolumeWithoutBackup(Statement):
     """A lost volume has never been backed up."""
 
     volume: str
 
-    def describe(self) -> str:
-        return f"the volume {self.volume} has no backup"
 
-
-@statement("site_without_backups")
+@statement("site_without_backups", "this site has no backups set up")
 class SiteWithoutBackups(Statement):
     """The site has no repository for backups."""
-
-    def describe(self) -> str:
-        return "this site has no backups set up"
 
 
 @statement("volume_restore_failed")

@@ -62,12 +62,9 @@ class WaitsMet(Statement):
         return _describe_ends(self.predecessors)
 
 
-@statement("waits_again")
+@statement("waits_again", "it waits for other work again")
 class WaitsAgain(Statement):
     """An ended job was started again, and needs the current results of its predecessors first."""
-
-    def describe(self) -> str:
-        return "it waits for other work again"
 
 
 @statement("wait_failed")
@@ -94,31 +91,22 @@ class ResultsOutdated(Statement):
         return f"it keeps the results of an earlier run of {name}; {describe_resubmission(name, self.path)}"
 
 
-@statement("release_waits_for_capacity")
+@statement("release_waits_for_capacity", "it waits for capacity: {detail}")
 class ReleaseWaitsForCapacity(Statement):
     """The owner's quota or the site's disk has no room for the work, or for the results that it mounts."""
 
     detail: str
 
-    def describe(self) -> str:
-        return f"it waits for capacity: {self.detail}"
 
-
-@statement("release_waits_for_storage")
+@statement("release_waits_for_storage", "it waits: {detail}")
 class ReleaseWaitsForStorage(Statement):
     """The storage that has the predecessor's results does not answer."""
 
     detail: str
 
-    def describe(self) -> str:
-        return f"it waits: {self.detail}"
 
-
-@statement("release_refused")
+@statement("release_refused", "it cannot start: {detail}")
 class ReleaseRefused(Statement):
     """All waits are met, but the site no longer admits the work."""
 
     detail: str
-
-    def describe(self) -> str:
-        return f"it cannot start: {self.detail}"

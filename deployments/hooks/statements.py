@@ -47,14 +47,11 @@ class HookEventIrrelevant(Statement):
         return _IRRELEVANCE_SENTENCES[self.cause]
 
 
-@statement("hook_waits_for_workflow")
+@statement("hook_waits_for_workflow", "the hook waits for the workflow {workflow}")
 class HookWaitsForWorkflow(Statement):
     """The hook names a workflow, and the request reports something else."""
 
     workflow: str
-
-    def describe(self) -> str:
-        return f"the hook waits for the workflow {self.workflow}"
 
 
 @statement("hook_ref_not_followed")
@@ -67,54 +64,38 @@ class HookRefNotFollowed(Statement):
         return f"the deployment follows only {', '.join(self.followed_refs)}"
 
 
-@statement("hook_delivery_repeated")
+@statement("hook_delivery_repeated", "it repeats an earlier delivery")
 class HookDeliveryRepeated(Statement):
     """The sender has delivered the same event before."""
 
-    def describe(self) -> str:
-        return "it repeats an earlier delivery"
 
-
-@statement("hook_call_redundant")
+@statement("hook_call_redundant", "a call that waits brings its commit")
 class HookCallRedundant(Statement):
     """The hook is over its rate limit, and an earlier call has yet to be applied."""
 
-    def describe(self) -> str:
-        return "a call that waits brings its commit"
 
-
-@statement("hook_waits_for_update")
+@statement("hook_waits_for_update", "an update is under way")
 class HookWaitsForUpdate(Statement):
     """Calls are applied when the deployment's update has ended."""
 
-    def describe(self) -> str:
-        return "an update is under way"
 
-
-@statement("hook_waits_for_start")
+@statement("hook_waits_for_start", "the deployment is stopped")
 class HookWaitsForStart(Statement):
     """Calls are applied when somebody starts the deployment again."""
 
-    def describe(self) -> str:
-        return "the deployment is stopped"
 
-
-@statement("hook_would_undo_rollback")
+@statement(
+    "hook_would_undo_rollback", "it would bring back what version {version} had, which was rolled back"
+)
 class HookWouldUndoRollback(Statement):
     """The call would make a version like one that was rolled back."""
 
     version: int
 
-    def describe(self) -> str:
-        return f"it would bring back what version {self.version} had, which was rolled back"
 
-
-@statement("hook_tries_used_up")
+@statement("hook_tries_used_up", "no try has come to its end; the site's log may say why")
 class HookTriesUsedUp(Statement):
     """Each try to apply the call was cut off."""
-
-    def describe(self) -> str:
-        return "no try has come to its end; the site's log may say why"
 
 
 @statement("hook_call_applied")

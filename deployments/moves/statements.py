@@ -69,14 +69,11 @@ class Moving(Statement):
         return f"{text}; the volumes wait: {self.volume_problem}" if self.volume_problem else text
 
 
-@statement("nothing_left_to_move")
+@statement("nothing_left_to_move", "nothing is left to move: {failure}")
 class NothingLeftToMove(Statement):
     """The work that was to move has failed at its origin."""
 
     failure: Statement
-
-    def describe(self) -> str:
-        return f"nothing is left to move: {self.failure}"
 
 
 @statement("volumes_not_copied")
@@ -115,7 +112,9 @@ class VolumeMoved(Statement):
         return f"the volume {self.volume} is on {self.machine}: {sizes}"
 
 
-@statement("volume_copy_kept")
+@statement(
+    "volume_copy_kept", "the volume {volume} on {origin} is out of reach, so its copy stays on {target}"
+)
 class VolumeCopyKept(Statement):
     """A move has failed, and its copy may be all that is left of a volume."""
 
@@ -123,29 +122,18 @@ class VolumeCopyKept(Statement):
     origin: str
     target: str
 
-    def describe(self) -> str:
-        return (
-            f"the volume {self.volume} on {self.origin} is out of reach, so its copy stays on {self.target}"
-        )
 
-
-@statement("older_volume_copy_stays")
+@statement("older_volume_copy_stays", "an older copy of the volume {volume} stays on {machine}")
 class OlderVolumeCopyStays(Statement):
     """A move has ended with a volume on two machines."""
 
     volume: str
     machine: str
 
-    def describe(self) -> str:
-        return f"an older copy of the volume {self.volume} stays on {self.machine}"
 
-
-@statement("volume_copy_not_deleted")
+@statement("volume_copy_not_deleted", "another copy of the volume {volume} stays: {refusal}")
 class VolumeCopyNotDeleted(Statement):
     """A surplus copy could not be deleted."""
 
     volume: str
     refusal: str
-
-    def describe(self) -> str:
-        return f"another copy of the volume {self.volume} stays: {self.refusal}"

@@ -16,15 +16,12 @@ class DisconnectCause(StrEnum):
     REVOKED = "revoked"
 
 
-@statement("computer_connected")
+@statement("computer_connected", "{actor} connected the computer {computer} to the private network")
 class ComputerConnected(Statement):
     """A person's computer has joined the private network."""
 
     computer: str
     actor: str
-
-    def describe(self) -> str:
-        return f"{self.actor} connected the computer {self.computer} to the private network"
 
 
 @statement("computer_disconnected")
@@ -47,27 +44,21 @@ class ComputerDisconnected(Statement):
         return f"the computer {self.computer} of {self.person} is disconnected: {reasons[self.cause]}"
 
 
-@statement("outside_private_network")
+@statement("outside_private_network", "not in the private network: {problem}")
 class OutsidePrivateNetwork(Statement):
     """A machine cannot join the private network. `problem` is the message of the check that has failed."""
 
     problem: str
 
-    def describe(self) -> str:
-        return f"not in the private network: {self.problem}"
 
-
-@statement("private_network_incomplete")
+@statement("private_network_incomplete", "starting without the whole private network: {problem}")
 class PrivateNetworkIncomplete(Statement):
     """Services no longer wait for the missing part of the private network, which `problem` names."""
 
     problem: str
 
-    def describe(self) -> str:
-        return f"starting without the whole private network: {self.problem}"
 
-
-@statement("network_link_lost")
+@statement("network_link_lost", "no way between {left} and {right} since {since:%H:%M:%S} UTC")
 class NetworkLinkLost(Statement):
     """Two members of the private network have not reached each other for some time."""
 
@@ -75,16 +66,10 @@ class NetworkLinkLost(Statement):
     right: str
     since: datetime
 
-    def describe(self) -> str:
-        return f"no way between {self.left} and {self.right} since {self.since:%H:%M:%S} UTC"
 
-
-@statement("network_link_restored")
+@statement("network_link_restored", "{left} and {right} reach each other again")
 class NetworkLinkRestored(Statement):
     """Two members of the private network reach each other again."""
 
     left: str
     right: str
-
-    def describe(self) -> str:
-        return f"{self.left} and {self.right} reach each other again"

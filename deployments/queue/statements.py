@@ -59,21 +59,15 @@ class LeftQueue(Statement):
         return f"left the queue after {format_time_span(self.waited_s)}"
 
 
-@statement("queue_timed_out")
+@statement("queue_timed_out", "not placed within its time in the queue: {failure}")
 class QueueTimedOut(Statement):
     """A deployment has waited for as long as it may."""
 
     failure: Statement
 
-    def describe(self) -> str:
-        return f"not placed within its time in the queue: {self.failure}"
 
-
-@statement("right_to_deploy_lost")
+@statement("right_to_deploy_lost", "{person} lost the right to deploy while it waited")
 class RightToDeployLost(Statement):
     """The owner of a queued deployment may no longer deploy."""
 
     person: str
-
-    def describe(self) -> str:
-        return f"{self.person} lost the right to deploy while it waited"

@@ -56,60 +56,47 @@ class ResultsDiscarded(Statement):
         return f"{self.service} starts without its earlier results; {command} fetches them"
 
 
-@statement("results_inherited")
+@statement("results_inherited", "{service} continues with the results of its last attempt")
 class ResultsInherited(Statement):
     """A job gets its results from the site, as on another machine."""
 
     service: str
 
-    def describe(self) -> str:
-        return f"{self.service} continues with the results of its last attempt"
 
-
-@statement("results_not_matched")
+@statement(
+    "results_not_matched",
+    "{service} starts empty: its machine runs release 0.5, which cannot match changed `results`",
+)
 class ResultsNotMatched(Statement):
     """A job's `results` have changed, and its machine could put the old ones in the wrong place."""
 
     service: str
 
-    def describe(self) -> str:
-        return (
-            f"{self.service} starts empty: its machine runs release 0.5, which cannot match changed `results`"
-        )
 
-
-@statement("results_copy_failed")
+@statement(
+    "results_copy_failed",
+    "{service} runs on, but this site cannot keep a current copy of its results: {refusal}",
+)
 class ResultsCopyFailed(Statement):
     """The periodic copy of a running job's results was refused."""
 
     service: str
     refusal: str
 
-    def describe(self) -> str:
-        return (
-            f"{self.service} runs on, but this site cannot keep a current copy of its results: {self.refusal}"
-        )
 
-
-@statement("checkpoint_failed")
+@statement("checkpoint_failed", "{service} cannot continue on another machine: {refusal}")
 class CheckpointFailed(Statement):
     """The results of a job cannot be passed on to another machine."""
 
     service: str
     refusal: str
 
-    def describe(self) -> str:
-        return f"{self.service} cannot continue on another machine: {self.refusal}"
 
-
-@statement("continues_with_attempt")
+@statement("continues_with_attempt", "it continues with the results of attempt {attempt}")
 class ContinuesWithAttempt(Statement):
     """A job continues with the results of an attempt that has ended."""
 
     attempt: int
-
-    def describe(self) -> str:
-        return f"it continues with the results of attempt {self.attempt}"
 
 
 @statement("continues_with_copy")
@@ -123,15 +110,12 @@ class ContinuesWithCopy(Statement):
         return f"it continues with the copy from {format_local_time(self.taken_at, self.chosen_at)}"
 
 
-@statement("continues_as_before")
+@statement("continues_as_before", "it continues with the results that this attempt began with")
 class ContinuesAsBefore(Statement):
     """A job continues with the checkpoint that its last attempt was given."""
 
-    def describe(self) -> str:
-        return "it continues with the results that this attempt began with"
 
-
-@statement("results_passed_over")
+@statement("results_passed_over", "{service} left incomplete results in attempt {attempt}, so {continuation}")
 class ResultsPassedOver(Statement):
     """A job continues with an earlier version than that of its last attempt."""
 
@@ -139,18 +123,14 @@ class ResultsPassedOver(Statement):
     attempt: int
     continuation: Statement
 
-    def describe(self) -> str:
-        return f"{self.service} left incomplete results in attempt {self.attempt}, so {self.continuation}"
 
-
-@statement("results_lost")
+@statement(
+    "results_lost", "this site has no copy of its results from {machine}, so the work done there is lost"
+)
 class ResultsLost(Statement):
     """A job leaves a machine from which no results have come."""
 
     machine: str
-
-    def describe(self) -> str:
-        return f"this site has no copy of its results from {self.machine}, so the work done there is lost"
 
 
 @statement("result_entries_skipped")
@@ -178,12 +158,11 @@ class ResultsAwaitSpace(Statement):
         )
 
 
-@statement("results_await_upgrade")
+@statement(
+    "results_await_upgrade", "the results of {service} wait on {machine}, whole, until its site is upgraded"
+)
 class ResultsAwaitUpgrade(Statement):
     """The site that has a job's results runs a release that cannot send them."""
 
     service: str
     machine: str
-
-    def describe(self) -> str:
-        return f"the results of {self.service} wait on {self.machine}, whole, until its site is upgraded"

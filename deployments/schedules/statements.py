@@ -3,30 +3,21 @@
 from capabilities.rules.statements import Statement, statement
 
 
-@statement("run_waits_for_turn")
+@statement("run_waits_for_turn", "it waits for its turn")
 class RunWaitsForTurn(Statement):
     """The run starts after those before it."""
 
-    def describe(self) -> str:
-        return "it waits for its turn"
 
-
-@statement("previous_run_unfinished")
+@statement("previous_run_unfinished", "the run before it had not ended")
 class PreviousRunUnfinished(Statement):
     """The schedule skips a run while the one before it goes on."""
 
-    def describe(self) -> str:
-        return "the run before it had not ended"
 
-
-@statement("too_many_runs_waiting")
+@statement("too_many_runs_waiting", "{limit} runs were waiting already")
 class TooManyRunsWaiting(Statement):
     """The schedule's own queue was full."""
 
     limit: int
-
-    def describe(self) -> str:
-        return f"{self.limit} runs were waiting already"
 
 
 @statement("runs_missed")
@@ -42,25 +33,16 @@ class RunsMissed(Statement):
         return f"the site was down, or its clock jumped, at {times}"
 
 
-@statement("run_superseded")
+@statement("run_superseded", "a later run has replaced it")
 class RunSuperseded(Statement):
     """A later run came before this one had started, and the schedule replaces runs."""
 
-    def describe(self) -> str:
-        return "a later run has replaced it"
 
-
-@statement("run_skipped_by_pause")
+@statement("run_skipped_by_pause", "the schedule was paused")
 class RunSkippedByPause(Statement):
     """The run still waited when its schedule was paused."""
 
-    def describe(self) -> str:
-        return "the schedule was paused"
 
-
-@statement("name_taken_by_newer_deployment")
+@statement("name_taken_by_newer_deployment", "a newer deployment has taken its name")
 class NameTakenByNewerDeployment(Statement):
     """A service with running hours does not start again, because it has a successor."""
-
-    def describe(self) -> str:
-        return "a newer deployment has taken its name"

@@ -26,17 +26,11 @@ class ShellResultsAdopted(Statement):
         return f"{self.service} will continue with its results as the shell {self.shell_id[:8]} left them"
 
 
-@statement("shell_unused")
+@statement("shell_unused", "the shell ends, because nobody uses it")
 class ShellUnused(Statement):
     """A shell is stopped because nobody uses it."""
 
-    def describe(self) -> str:
-        return "the shell ends, because nobody uses it"
 
-
-@statement("shell_closed_for_start")
+@statement("shell_closed_for_start", "the shell ends, because its job starts again")
 class ShellClosedForStart(Statement):
     """A shell is stopped because its job is to start."""
-
-    def describe(self) -> str:
-        return "the shell ends, because its job starts again"

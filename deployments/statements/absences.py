@@ -40,24 +40,18 @@ class ServicesWrittenOff(Statement):
         return f"{format_names(self.services)}: {self.reason}"
 
 
-@statement("own_machine_lost")
+@statement("own_machine_lost", "its machine {machine} is lost")
 class OwnMachineLost(Statement):
     """A machine of this site has been silent for longer than its lease."""
 
     machine: str
 
-    def describe(self) -> str:
-        return f"its machine {self.machine} is lost"
 
-
-@statement("own_machine_given_up")
+@statement("own_machine_given_up", "its machine {machine} was given up")
 class OwnMachineGivenUp(Statement):
     """A machine of this site is not expected back."""
 
     machine: str
-
-    def describe(self) -> str:
-        return f"its machine {self.machine} was given up"
 
 
 @statement("site_silent")
@@ -85,25 +79,19 @@ class SiteCountsAsLost(Statement):
         )
 
 
-@statement("site_lease_over")
+@statement("site_lease_over", "{site} is lost, and its lease is over")
 class SiteLeaseOver(Statement):
     """A lost site must have stopped its leased instances."""
 
     site: str
 
-    def describe(self) -> str:
-        return f"{self.site} is lost, and its lease is over"
 
-
-@statement("site_silent_too_long")
+@statement("site_silent_too_long", "{site} has been silent since {since:%Y-%m-%d %H:%M} UTC")
 class SiteSilentTooLong(Statement):
     """There is no point in waiting for a lost site."""
 
     site: str
     since: datetime
-
-    def describe(self) -> str:
-        return f"{self.site} has been silent since {self.since:%Y-%m-%d %H:%M} UTC"
 
 
 @statement("site_agreement_ended")
@@ -119,14 +107,14 @@ class SiteAgreementEnded(Statement):
         return f"this site has ended its agreement with {self.site}"
 
 
-@statement("may_run_twice")
+@statement(
+    "may_run_twice",
+    "it continues from the last copy of its results, and may run twice until {machine} is reached",
+)
 class MayRunTwice(Statement):
     """A job continues without waiting for its machine."""
 
     machine: str
-
-    def describe(self) -> str:
-        return f"it continues from the last copy of its results, and may run twice until {self.machine} is reached"
 
 
 @statement("stop_waits_for_machine")
@@ -141,17 +129,15 @@ class StopWaitsForMachine(Statement):
         return f"{self.machine} is {state}: what may still run there is removed when it is back"
 
 
-@statement("stop_waits_for_site")
+@statement(
+    "stop_waits_for_site",
+    "{site} could not be reached ({error}): it will be told to stop as soon as it answers",
+)
 class StopWaitsForSite(Statement):
     """A site gets a stop request when it answers."""
 
     site: str
     error: str
-
-    def describe(self) -> str:
-        return (
-            f"{self.site} could not be reached ({self.error}): it will be told to stop as soon as it answers"
-        )
 
 
 @statement("stop_overdue")
@@ -177,12 +163,9 @@ class ManagingSiteSilent(Statement):
         return f"its managing site was silent for {format_time_span(self.silent_s)}"
 
 
-@statement("reservation_expired")
+@statement("reservation_expired", "its managing site did not start it before the reservation expired")
 class ReservationExpired(Statement):
     """A provider releases capacity that was never used."""
-
-    def describe(self) -> str:
-        return "its managing site did not start it before the reservation expired"
 
 
 @statement("offline_limit_reached")
@@ -195,9 +178,6 @@ class OfflineLimitReached(Statement):
         return f"its site was offline for more than {format_time_span(self.limit_s)}"
 
 
-@statement("offline_budget_used")
+@statement("offline_budget_used", "it used up its share of the budget while its site was offline")
 class OfflineBudgetUsed(Statement):
     """A provider pauses work that its managing site may no longer pay for."""
-
-    def describe(self) -> str:
-        return "it used up its share of the budget while its site was offline"

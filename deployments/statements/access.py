@@ -65,12 +65,9 @@ class PortAccessChanged(Statement):
         return f"{self.actor} lets {_ACCESS_LABELS[self.access]} open port {self.port} of {self.service}"
 
 
-@statement("service_tokens_inherited")
+@statement("service_tokens_inherited", "the service tokens of the former version now open this one")
 class ServiceTokensInherited(Statement):
     """A deployment has got the service tokens of the one that it replaces."""
-
-    def describe(self) -> str:
-        return "the service tokens of the former version now open this one"
 
 
 @statement("publication_inherited")
@@ -89,7 +86,9 @@ class PublicationInherited(Statement):
         return f"public, as the former version was: {publication}"
 
 
-@statement("publication_stays_with_other")
+@statement(
+    "publication_stays_with_other", "port {port} of {service} is not public; that of {other_deployment} is"
+)
 class PublicationStaysWithOther(Statement):
     """A port is private, while another deployment of the same name keeps its publication."""
 
@@ -97,21 +96,21 @@ class PublicationStaysWithOther(Statement):
     port: int
     other_deployment: str
 
-    def describe(self) -> str:
-        return f"port {self.port} of {self.service} is not public; that of {self.other_deployment} is"
 
-
-@statement("domain_not_inherited")
+@statement(
+    "domain_not_inherited", "{domain} led to an ended deployment of this name, and does not lead to this one"
+)
 class DomainNotInherited(Statement):
     """A domain has ended, because a new deployment has taken the name of the one to which it led."""
 
     domain: str
 
-    def describe(self) -> str:
-        return f"{self.domain} led to an ended deployment of this name, and does not lead to this one"
 
-
-@statement("publication_not_allowed")
+@statement(
+    "publication_not_allowed",
+    "port {port} of {service} is not public: {publisher} published the former version, and may not publish "
+    "this one",
+)
 class PublicationNotAllowed(Statement):
     """A port is private, because the person who published its predecessor has no right to publish this one."""
 
@@ -119,25 +118,16 @@ class PublicationNotAllowed(Statement):
     port: int
     publisher: str
 
-    def describe(self) -> str:
-        return (
-            f"port {self.port} of {self.service} is not public: "
-            f"{self.publisher} published the former version, and may not publish this one"
-        )
 
-
-@statement("publication_ended")
+@statement("publication_ended", "port {port} of {service} is no longer public: the service is gone")
 class PublicationEnded(Statement):
     """A new version lacks a service that was public."""
 
     service: str
     port: int
 
-    def describe(self) -> str:
-        return f"port {self.port} of {self.service} is no longer public: the service is gone"
 
-
-@statement("command_executed")
+@statement("command_executed", "exec by {actor} in {service}: {command}")
 class CommandExecuted(Statement):
     """Somebody runs a program in a service. Its arguments are left out, because watchers read the timeline."""
 
@@ -145,19 +135,13 @@ class CommandExecuted(Statement):
     command: str
     actor: str
 
-    def describe(self) -> str:
-        return f"exec by {self.actor} in {self.service}: {self.command}"
 
-
-@statement("input_attached")
+@statement("input_attached", "input by {actor} for {service}")
 class InputAttached(Statement):
     """Somebody writes to the standard input of a service."""
 
     service: str
     actor: str
-
-    def describe(self) -> str:
-        return f"input by {self.actor} for {self.service}"
 
 
 @statement("files_changed")
@@ -173,15 +157,15 @@ class FilesChanged(Statement):
         return f"files by {self.actor} in {self.service}: {describe_file_action(self.action, self.path)}"
 
 
-@statement("ssh_login_revoked")
+@statement(
+    "ssh_login_revoked",
+    "an ssh login of {person} was revoked: anything it had left running in {service} was killed",
+)
 class SshLoginRevoked(Statement):
     """A person has lost the right to use a service in which they had logged in."""
 
     service: str
     person: str
-
-    def describe(self) -> str:
-        return f"an ssh login of {self.person} was revoked: anything it had left running in {self.service} was killed"
 
 
 @statement("hook_created")
@@ -195,19 +179,13 @@ class HookCreated(Statement):
         return f"{self.actor} renewed the hook" if self.is_renewal else f"{self.actor} created a hook"
 
 
-@statement("hook_removed")
+@statement("hook_removed", "{actor} removed the hook")
 class HookRemoved(Statement):
     """A deployment no longer has a hook."""
 
     actor: str
 
-    def describe(self) -> str:
-        return f"{self.actor} removed the hook"
 
-
-@statement("hook_inherited")
+@statement("hook_inherited", "the hook of the former version now applies this one")
 class HookInherited(Statement):
     """A deployment has got the hook of the one that it replaces."""
-
-    def describe(self) -> str:
-        return "the hook of the former version now applies this one"

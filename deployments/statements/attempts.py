@@ -18,15 +18,12 @@ def _format_failure_streak(failures: int) -> str:
     return f"after {failures} failure{'s' if failures > 1 else ''} in a row"
 
 
-@statement("service_prepared")
+@statement("service_prepared", "{service} is prepared")
 class ServicePrepared(Statement):
     """A service has its image and files, and can start at once."""
 
     service: str
     machine: str
-
-    def describe(self) -> str:
-        return f"{self.service} is prepared"
 
 
 @statement("service_pending")
@@ -70,15 +67,12 @@ class ServiceStarting(Statement):
         return f"{starting}, {_format_failure_streak(self.failures)}" if self.failures else starting
 
 
-@statement("service_on_standby")
+@statement("service_on_standby", "{service} stands by on {machine}")
 class ServiceOnStandby(Statement):
     """Another site keeps a service ready to take over."""
 
     service: str
     machine: str
-
-    def describe(self) -> str:
-        return f"{self.service} stands by on {self.machine}"
 
 
 class Overtaken(StrEnum):
@@ -118,7 +112,7 @@ class ServiceStopped(Statement):
         return f"{self.service} stopped{_format_place(self.machine, self.is_remote)}"
 
 
-@statement("service_killed")
+@statement("service_killed", "{service} was {end}")
 class ServiceKilled(Statement):
     """A service was killed while it was being stopped."""
 
@@ -126,19 +120,13 @@ class ServiceKilled(Statement):
     machine: str
     end: EndCause
 
-    def describe(self) -> str:
-        return f"{self.service} was {self.end}"
 
-
-@statement("service_exited")
+@statement("service_exited", "{service} exited by itself, but it is a service")
 class ServiceExited(Statement):
     """A service that should keep running has exited with code 0."""
 
     service: str
     machine: str
-
-    def describe(self) -> str:
-        return f"{self.service} exited by itself, but it is a service"
 
 
 @statement("attempt_failed")
@@ -186,7 +174,7 @@ class RestartScheduled(Statement):
         return f"{self.service} {soon}: {self.end}"
 
 
-@statement("restarts_with_other")
+@statement("restarts_with_other", "{service} restarts together with {failed_service}: {end}")
 class RestartsWithOther(Statement):
     """A service restarts because `failed_service` does."""
 
@@ -194,16 +182,10 @@ class RestartsWithOther(Statement):
     failed_service: str
     end: EndCause
 
-    def describe(self) -> str:
-        return f"{self.service} restarts together with {self.failed_service}: {self.end}"
 
-
-@statement("restarts_exhausted")
+@statement("restarts_exhausted", "{service} failed too often, most recently: {end}")
 class RestartsExhausted(Statement):
     """A service gets no further attempt."""
 
     service: str
     end: EndCause
-
-    def describe(self) -> str:
-        return f"{self.service} failed too often, most recently: {self.end}"

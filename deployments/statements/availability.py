@@ -38,28 +38,23 @@ class StoppedWithMachine(Statement):
         return f"stop because {OwnMachineGivenUp(self.machine)}"
 
 
-@statement("lending_site_shut_down")
+@statement(
+    "lending_site_shut_down",
+    "the site {site} was stopped; the work there keeps running unless the machine itself is off",
+)
 class LendingSiteShutDown(Statement):
     """Another site has announced that it goes offline. `machines` are those of it that run the deployment."""
 
     site: str
     machines: tuple[str, ...]
 
-    def describe(self) -> str:
-        return (
-            f"the site {self.site} was stopped; the work there keeps running unless the machine itself is off"
-        )
 
-
-@statement("lending_site_returned")
+@statement("lending_site_returned", "{site} reports again")
 class LendingSiteReturned(Statement):
     """A site that was lost or shut down reports again. `machines` are those of it that ran the deployment."""
 
     site: str
     machines: tuple[str, ...]
-
-    def describe(self) -> str:
-        return f"{self.site} reports again"
 
 
 @statement("machine_draining")
@@ -111,29 +106,23 @@ class ContractEndsEarly(Statement):
         return f"{self.contract} with {self.site} ends on {ends}: then its work moves or stops"
 
 
-@statement("eviction_announced")
+@statement("eviction_announced", "{cause}: save until then; it goes on elsewhere or later")
 class EvictionAnnounced(Statement):
     """Services have to leave a machine at the time that `cause` names."""
 
     machine: str
     cause: Statement
 
-    def describe(self) -> str:
-        return f"{self.cause}: save until then; it goes on elsewhere or later"
 
-
-@statement("offline_machine_left")
+@statement(
+    "offline_machine_left",
+    "{service}: it continues from the last copy of its results, and may run twice until {machine} is reached",
+)
 class OfflineMachineLeft(Statement):
     """A job continues elsewhere without waiting for its machine."""
 
     service: str
     machine: str
-
-    def describe(self) -> str:
-        return (
-            f"{self.service}: it continues from the last copy of its results, "
-            f"and may run twice until {self.machine} is reached"
-        )
 
 
 @statement("move_after_reached")

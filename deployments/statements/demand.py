@@ -40,38 +40,29 @@ class CpuLoadHigh(Statement):
         return f"the load is {load} of one replica's cores, and each should use {self.target_percent} %"
 
 
-@statement("request_load_high")
+@statement(
+    "request_load_high", "{requests:g} requests are in flight, and each replica should have {target_requests}"
+)
 class RequestLoadHigh(Statement):
     """The replicas have more open requests than they should."""
 
     requests: float
     target_requests: int
 
-    def describe(self) -> str:
-        return (
-            f"{self.requests:g} requests are in flight, and each replica should have {self.target_requests}"
-        )
 
-
-@statement("replicas_refused")
+@statement("replicas_refused", "{service} cannot have all replicas that its load asks for: {refusal}")
 class ReplicasRefused(Statement):
     """A service may not grow. `refusal` is the message of the check that has failed."""
 
     service: str
     refusal: str
 
-    def describe(self) -> str:
-        return f"{self.service} cannot have all replicas that its load asks for: {self.refusal}"
 
-
-@statement("replica_cordoned")
+@statement("replica_cordoned", "{replica} gets no new requests, and ends when it has answered its open ones")
 class ReplicaCordoned(Statement):
     """A replica that is no longer needed still has open requests."""
 
     replica: str
-
-    def describe(self) -> str:
-        return f"{self.replica} gets no new requests, and ends when it has answered its open ones"
 
 
 @statement("sleep_announced")

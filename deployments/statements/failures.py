@@ -66,13 +66,10 @@ class StoppedByLender(Statement):
         return f"{stop}: {self.detail}" if self.detail else stop
 
 
-@statement("ended_with_agreement")
+@statement("ended_with_agreement", "{detail}, so {service} can no longer run on {machine}")
 class EndedWithAgreement(Statement):
     """A service or task has lost its borrowed machine with the agreement. `detail` says which site has ended that."""
 
     service: str
     machine: str
     detail: str
-
-    def describe(self) -> str:
-        return f"{self.detail}, so {self.service} can no longer run on {self.machine}"

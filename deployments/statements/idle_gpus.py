@@ -27,11 +27,8 @@ class GpusIdle(Statement):
         )
 
 
-@statement("gpus_used_again")
+@statement("gpus_used_again", "{service} uses its GPUs again")
 class GpusUsedAgain(Statement):
     """A service that was warned of its idle GPUs computes again."""
 
     service: str
-
-    def describe(self) -> str:
-        return f"{self.service} uses its GPUs again"

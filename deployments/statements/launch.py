@@ -38,14 +38,11 @@ class DeadlinePassed(Statement):
         return f"{text}: waited for {shown}{more}" if shown else text
 
 
-@statement("unreadable_file")
+@statement("unreadable_file", "its file cannot be read: {error}")
 class UnreadableFile(Statement):
     """The stored version is no longer valid."""
 
     error: str
-
-    def describe(self) -> str:
-        return f"its file cannot be read: {self.error}"
 
 
 @statement("stalled_after_restart")
@@ -72,14 +69,11 @@ class LostDuringLaunch(Statement):
         return f"{format_names(lost)} was lost before all of it ran"
 
 
-@statement("awaited_task_stopped")
+@statement("awaited_task_stopped", "{service} was stopped, but others wait for it to complete")
 class AwaitedTaskStopped(Statement):
     """A task was stopped, so its dependents can never start."""
 
     service: str
-
-    def describe(self) -> str:
-        return f"{self.service} was stopped, but others wait for it to complete"
 
 
 @statement("dependency_never_ready")
@@ -106,14 +100,11 @@ class PredecessorKeepsRunning(Statement):
         return f"{self.name} ({self.deployment_id[:8]}) keeps running"
 
 
-@statement("stays_asleep")
+@statement("stays_asleep", "it sleeps on: {reason}")
 class StaysAsleep(Statement):
     """A deployment cannot wake, because its machine is not available."""
 
     reason: Statement
-
-    def describe(self) -> str:
-        return f"it sleeps on: {self.reason}"
 
 
 @statement("restart_refused")

@@ -36,14 +36,11 @@ class OwnerTookMachineBack(Statement):
         return f"the owner of {self.machine} has taken it back until {end}"
 
 
-@statement("machine_reclaimed")
+@statement("machine_reclaimed", "{machine} is for its owners now")
 class MachineReclaimed(Statement):
     """A machine's guest hours or the notice of its drain are over."""
 
     machine: str
-
-    def describe(self) -> str:
-        return f"{self.machine} is for its owners now"
 
 
 @statement("machine_being_drained")
@@ -57,22 +54,16 @@ class MachineBeingDrained(Statement):
         return f"{self.machine} is being drained" + (f": {self.note}" if self.note else "")
 
 
-@statement("machine_not_offered")
+@statement("machine_not_offered", "{machine} is no longer offered")
 class MachineNotOffered(Statement):
     """A paused instance cannot resume on its machine."""
 
     machine: str
 
-    def describe(self) -> str:
-        return f"{self.machine} is no longer offered"
 
-
-@statement("contract_over")
+@statement("contract_over", "its contract has ended")
 class ContractOver(Statement):
     """The contract under which an instance was placed has ended."""
-
-    def describe(self) -> str:
-        return "its contract has ended"
 
 
 class Continuation(StrEnum):
@@ -142,31 +133,22 @@ class PausedUntilBid(Statement):
         return f"{format_names(self.services)} is paused, and waits for its machine: {self.check or 'it does not bid'}"
 
 
-@statement("machine_free_again")
+@statement("machine_free_again", "its machine is free again")
 class MachineFreeAgain(Statement):
     """A provider resumes an evicted job by itself."""
 
-    def describe(self) -> str:
-        return "its machine is free again"
 
-
-@statement("machine_bids_again")
+@statement("machine_bids_again", "its machine takes it again")
 class MachineBidsAgain(Statement):
     """The machine of a paused instance has won a round."""
 
-    def describe(self) -> str:
-        return "its machine takes it again"
 
-
-@statement("fetching_results")
+@statement("fetching_results", "fetching the results of {service} from {machine}, to continue with them")
 class FetchingResults(Statement):
     """A job continues elsewhere once this site has its results."""
 
     service: str
     machine: str
-
-    def describe(self) -> str:
-        return f"fetching the results of {self.service} from {self.machine}, to continue with them"
 
 
 @statement("results_out_of_reach")

@@ -147,12 +147,9 @@ class NoMachineNow(Statement):
         )
 
 
-@statement("volume_price")
+@statement("volume_price", "volumes on {machine} cost {price}, until they are deleted")
 class VolumePrice(Statement):
     """The cost of volumes on a machine, which its price for an hour does not show."""
 
     machine: str
     price: str
-
-    def describe(self) -> str:
-        return f"volumes on {self.machine} cost {self.price}, until they are deleted"

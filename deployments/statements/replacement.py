@@ -69,140 +69,89 @@ class SuccessorPrepared(Statement):
         return "the new one is prepared" + (f", and {self.obstacle}" if self.obstacle else "")
 
 
-@statement("successor_starts")
+@statement("successor_starts", "the new one starts")
 class SuccessorStarts(Statement):
     """A paused instance makes way."""
 
-    def describe(self) -> str:
-        return "the new one starts"
 
-
-@statement("successor_up")
+@statement("successor_up", "the new one is up")
 class SuccessorUp(Statement):
     """An instance has served until its successor worked."""
 
-    def describe(self) -> str:
-        return "the new one is up"
 
-
-@statement("version_changed")
+@statement("version_changed", "the deployment has another version by now")
 class VersionChanged(Statement):
     """An instance is outdated."""
 
-    def describe(self) -> str:
-        return "the deployment has another version by now"
 
-
-@statement("removed_from_version")
+@statement("removed_from_version", "the version does not have it")
 class RemovedFromVersion(Statement):
     """The desired version lacks the service."""
 
-    def describe(self) -> str:
-        return "the version does not have it"
 
-
-@statement("prepared_anew")
+@statement("prepared_anew", "it has to be prepared while the former version runs")
 class PreparedAnew(Statement):
     """An ended instance cannot start before the deployment that it replaces has ended."""
 
-    def describe(self) -> str:
-        return "it has to be prepared while the former version runs"
 
-
-@statement("machine_full")
+@statement("machine_full", "its machine has no capacity for it")
 class MachineFull(Statement):
     """A waking instance looks for another machine."""
 
-    def describe(self) -> str:
-        return "its machine has no capacity for it"
 
-
-@statement("update_ended")
+@statement("update_ended", "its update has ended")
 class UpdateEnded(Statement):
     """A new instance has outlived its update."""
 
-    def describe(self) -> str:
-        return "its update has ended"
 
-
-@statement("update_held_back")
+@statement("update_held_back", "the update is paused")
 class UpdateHeldBack(Statement):
     """A paused update does not need a new instance."""
 
-    def describe(self) -> str:
-        return "the update is paused"
 
-
-@statement("blocker_stays")
+@statement("blocker_stays", "what it waits for stays by now")
 class BlockerStays(Statement):
     """A new instance waits for the end of one that is wanted again."""
 
-    def describe(self) -> str:
-        return "what it waits for stays by now"
 
-
-@statement("predecessor_restarted")
+@statement("predecessor_restarted", "what it replaces has started again")
 class PredecessorRestarted(Statement):
     """Two instances would store results under the same attempt."""
 
-    def describe(self) -> str:
-        return "what it replaces has started again"
 
-
-@statement("predecessor_stopped")
+@statement("predecessor_stopped", "somebody has stopped what it replaces")
 class PredecessorStopped(Statement):
     """A stopped service needs no new instance."""
 
-    def describe(self) -> str:
-        return "somebody has stopped what it replaces"
 
-
-@statement("preparation_failed")
+@statement("preparation_failed", "it could not be prepared")
 class PreparationFailed(Statement):
     """A new instance has ended before its start."""
 
-    def describe(self) -> str:
-        return "it could not be prepared"
 
-
-@statement("no_update_watches")
+@statement("no_update_watches", "no update watches it")
 class NoUpdateWatches(Statement):
     """Only an update runs two instances of a service at once."""
 
-    def describe(self) -> str:
-        return "no update watches it"
 
-
-@statement("volumes_copied_between")
+@statement("volumes_copied_between", "the volumes are copied in between")
 class VolumesCopiedBetween(Statement):
     """A move with volumes stops the old instance first."""
 
-    def describe(self) -> str:
-        return "the volumes are copied in between"
 
-
-@statement("group_changes_machine")
+@statement("group_changes_machine", "its group changes its machine")
 class GroupChangesMachine(Statement):
     """The services of a group never run on two machines."""
 
-    def describe(self) -> str:
-        return "its group changes its machine"
 
-
-@statement("group_moves")
+@statement("group_moves", "its group moves")
 class GroupMoves(Statement):
     """An ended instance moves with the others of its group."""
 
-    def describe(self) -> str:
-        return "its group moves"
 
-
-@statement("volumes_restored_elsewhere")
+@statement("volumes_restored_elsewhere", "its volumes were restored on another machine")
 class VolumesRestoredElsewhere(Statement):
     """The other services that use the volumes move, too."""
-
-    def describe(self) -> str:
-        return "its volumes were restored on another machine"
 
 
 @statement("group_has_moved")
@@ -226,41 +175,29 @@ class GroupStays(Statement):
         return f"the rest of {format_group_names([self.group])} stays on {self.machine}"
 
 
-@statement("never_ran_there")
+@statement("never_ran_there", "it has never run on {machine}")
 class NeverRanThere(Statement):
     """An instance has no volumes on its machine to start with."""
 
     machine: str
 
-    def describe(self) -> str:
-        return f"it has never run on {self.machine}"
 
-
-@statement("replica_failed")
+@statement("replica_failed", "{service}, a replica of its group, has failed")
 class ReplicaFailed(Statement):
     """The replicas of a group stop together."""
 
     service: str
 
-    def describe(self) -> str:
-        return f"{self.service}, a replica of its group, has failed"
 
-
-@statement("replicas_restart_after_failure")
+@statement("replicas_restart_after_failure", "{failure}; its group starts again")
 class ReplicasRestartAfterFailure(Statement):
     """The replicas of a group restart together."""
 
     failure: Statement
 
-    def describe(self) -> str:
-        return f"{self.failure}; its group starts again"
 
-
-@statement("replicas_restart_with")
+@statement("replicas_restart_with", "its group starts again with {service}")
 class ReplicasRestartWith(Statement):
     """The replicas of a group restart, because one of them gets a new instance."""
 
     service: str
-
-    def describe(self) -> str:
-        return f"its group starts again with {self.service}"

@@ -5,54 +5,39 @@ from deployments.statements.failures import EndCause
 from node.pages.rules.formats import format_time_span
 
 
-@statement("stop_requested")
+@statement("stop_requested", "stop asked for by {person}")
 class StopRequested(Statement):
     """A person stops a deployment."""
 
     person: str
 
-    def describe(self) -> str:
-        return f"stop asked for by {self.person}"
 
-
-@statement("stopped_because")
+@statement("stopped_because", "stop because {reason}")
 class StoppedBecause(Statement):
     """A deployment is stopped for what happens to its machine."""
 
     reason: Statement
 
-    def describe(self) -> str:
-        return f"stop because {self.reason}"
 
-
-@statement("ended_by_managing_site")
+@statement("ended_by_managing_site", "ended by {site}")
 class EndedByManagingSite(Statement):
     """A provider ends a job at its managing site's request."""
 
     site: str
 
-    def describe(self) -> str:
-        return f"ended by {self.site}"
 
-
-@statement("no_longer_wanted")
+@statement("no_longer_wanted", "no longer wanted: {answer}")
 class NoLongerWanted(Statement):
     """A managing site has answered a report with a refusal."""
 
     answer: str
 
-    def describe(self) -> str:
-        return f"no longer wanted: {self.answer}"
 
-
-@statement("replaced_by_deployment")
+@statement("replaced_by_deployment", "replaced by a new deployment of {person}")
 class ReplacedByDeployment(Statement):
     """A deployment is stopped for a new one of its name."""
 
     person: str
-
-    def describe(self) -> str:
-        return f"replaced by a new deployment of {self.person}"
 
 
 @statement("instance_replaced_by")
@@ -95,89 +80,62 @@ class FellAsleep(Statement):
         return f"it sleeps, because it was idle for {format_time_span(self.idle_s)}"
 
 
-@statement("asleep_after_backup")
+@statement("asleep_after_backup", "it sleeps again after a backup")
 class AsleepAfterBackup(Statement):
     """A deployment was only woken for a backup."""
 
-    def describe(self) -> str:
-        return "it sleeps again after a backup"
 
-
-@statement("deployment_sleeps")
+@statement("deployment_sleeps", "the deployment sleeps")
 class DeploymentSleeps(Statement):
     """An instance stops with its idle deployment."""
 
-    def describe(self) -> str:
-        return "the deployment sleeps"
 
-
-@statement("deployment_shut_down")
+@statement("deployment_shut_down", "the deployment is shut down")
 class DeploymentShutDown(Statement):
     """An instance stops with its deployment."""
 
-    def describe(self) -> str:
-        return "the deployment is shut down"
 
-
-@statement("failed_before_pause")
+@statement("failed_before_pause", "it had failed before the pause")
 class FailedBeforePause(Statement):
     """A failed task stays stopped when its deployment wakes."""
 
-    def describe(self) -> str:
-        return "it had failed before the pause"
 
-
-@statement("asked_for_by")
+@statement("asked_for_by", "asked for by {person}")
 class AskedForBy(Statement):
     """A person or a managing site has asked for a stop, a restart or a rollback."""
 
     person: str
 
-    def describe(self) -> str:
-        return f"asked for by {self.person}"
 
-
-@statement("started_by")
+@statement("started_by", "started by {person}")
 class StartedBy(Statement):
     """A person starts an instance again."""
 
     person: str
 
-    def describe(self) -> str:
-        return f"started by {self.person}"
 
-
-@statement("service_stop_requested")
+@statement("service_stop_requested", "{person} asked to stop {service}")
 class ServiceStopRequested(Statement):
     """A person stops one service."""
 
     person: str
     service: str
 
-    def describe(self) -> str:
-        return f"{self.person} asked to stop {self.service}"
 
-
-@statement("service_restart_requested")
+@statement("service_restart_requested", "{person} asked to restart {service}")
 class ServiceRestartRequested(Statement):
     """A person restarts one service."""
 
     person: str
     service: str
 
-    def describe(self) -> str:
-        return f"{self.person} asked to restart {self.service}"
 
-
-@statement("service_start_requested")
+@statement("service_start_requested", "{person} started {service} again")
 class ServiceStartRequested(Statement):
     """A person starts one ended service."""
 
     person: str
     service: str
-
-    def describe(self) -> str:
-        return f"{self.person} started {self.service} again"
 
 
 @statement("deployment_start_requested")
@@ -191,48 +149,33 @@ class DeploymentStartRequested(Statement):
         return f"{self.person} {'woke it' if self.was_asleep else 'started it again'}"
 
 
-@statement("restarting_with")
+@statement("restarting_with", "with {service}: {end}")
 class RestartingWith(Statement):
     """An instance restarts, because another one of its restart group has ended."""
 
     service: str
     end: EndCause
 
-    def describe(self) -> str:
-        return f"with {self.service}: {self.end}"
 
-
-@statement("stopped_with_array")
+@statement("stopped_with_array", "its array was cancelled by {person}")
 class StoppedWithArray(Statement):
     """A task is stopped, because a person has cancelled its array."""
 
     person: str
 
-    def describe(self) -> str:
-        return f"its array was cancelled by {self.person}"
 
-
-@statement("try_written_off")
+@statement("try_written_off", "its machine {machine} was lost: this try no longer counts")
 class TryWrittenOff(Statement):
     """A task's try is stopped, because the task runs again elsewhere."""
 
     machine: str
 
-    def describe(self) -> str:
-        return f"its machine {self.machine} was lost: this try no longer counts"
 
-
-@statement("outside_hours")
+@statement("outside_hours", "it is outside its hours, and starts again when they begin")
 class OutsideHours(Statement):
     """A service is stopped by its running hours."""
 
-    def describe(self) -> str:
-        return "it is outside its hours, and starts again when they begin"
 
-
-@statement("replaced_by_next_run")
+@statement("replaced_by_next_run", "the next run of its schedule replaces it")
 class ReplacedByNextRun(Statement):
     """A run of a schedule is stopped for the next one."""
-
-    def describe(self) -> str:
-        return "the next run of its schedule replaces it"

@@ -8,25 +8,19 @@ from node.allowances.rules import DEFAULT_RIGHTS, PUBLIC_PORTS
 from node.machines.rules.quantities import format_byte_size
 
 
-@statement("service_notice")
+@statement("service_notice", "{service}: {notice}")
 class ServiceNotice(Statement):
     """Puts the name of a service before a sentence that calls it "it"."""
 
     service: str
     notice: Statement
 
-    def describe(self) -> str:
-        return f"{self.service}: {self.notice}"
 
-
-@statement("image_replaced")
+@statement("image_replaced", "the image that its version ran is gone, so it has what {image} names now")
 class ImageReplaced(Statement):
     """A service has got the image that its tag names now."""
 
     image: str
-
-    def describe(self) -> str:
-        return f"the image that its version ran is gone, so it has what {self.image} names now"
 
 
 @statement("default_rights_withdrawn")
@@ -48,28 +42,23 @@ class PublicPortsClosed(Statement):
         )
 
 
-@statement("pre_stop_hooks_failed")
+@statement("pre_stop_hooks_failed", "{error}; attempt {attempt} is stopped all the same")
 class PreStopHooksFailed(Statement):
     """A `pre_stop` hook has failed. `error` comes from the executor, with the secrets masked."""
 
     attempt: int
     error: str
 
-    def describe(self) -> str:
-        return f"{self.error}; attempt {self.attempt} is stopped all the same"
 
-
-@statement("pre_stop_hooks_not_allowed")
+@statement(
+    "pre_stop_hooks_not_allowed",
+    "its pre_stop hooks did not run, because the allowance privileged is withdrawn; attempt {attempt} is "
+    "stopped all the same",
+)
 class PreStopHooksNotAllowed(Statement):
     """The `pre_stop` hooks need an allowance that their owner has lost."""
 
     attempt: int
-
-    def describe(self) -> str:
-        return (
-            "its pre_stop hooks did not run, because the allowance privileged is withdrawn; "
-            f"attempt {self.attempt} is stopped all the same"
-        )
 
 
 @statement("largest_disk_use")
@@ -130,64 +119,48 @@ class ResultsNearlyTooLarge(Statement):
         )
 
 
-@statement("files_merged")
+@statement("files_merged", "in '{path}', {conflict}")
 class FilesMerged(Statement):
     """The files of a version met files that the service has written, in the volume at `path`."""
 
     path: str
     conflict: Statement
 
-    def describe(self) -> str:
-        return f"in '{self.path}', {self.conflict}"
 
-
-@statement("changed_file_kept")
+@statement("changed_file_kept", "{file} is not in this version; it stays, because the service changed it")
 class ChangedFileKept(Statement):
     """A version has dropped a file that the service has changed. The name is quoted for display."""
 
     file: str
 
-    def describe(self) -> str:
-        return f"{self.file} is not in this version; it stays, because the service changed it"
 
-
-@statement("changed_file_renamed")
+@statement(
+    "changed_file_renamed", "this version and the service both changed {file}; the service's is now {kept_as}"
+)
 class ChangedFileRenamed(Statement):
     """A version and the service have both changed a file. The names are quoted for display."""
 
     file: str
     kept_as: str
 
-    def describe(self) -> str:
-        return f"this version and the service both changed {self.file}; the service's is now {self.kept_as}"
 
-
-@statement("more_files_kept")
+@statement("more_files_kept", "{count} more files that the service has written are kept")
 class MoreFilesKept(Statement):
     """The conflicts of a merge that get no line of their own."""
 
     count: int
 
-    def describe(self) -> str:
-        return f"{self.count} more files that the service has written are kept"
 
-
-@statement("files_not_reverted")
+@statement("files_not_reverted", "{error}; its next start tries again")
 class FilesNotReverted(Statement):
     """A running service could not get the files of its own version back."""
 
     error: str
 
-    def describe(self) -> str:
-        return f"{self.error}; its next start tries again"
 
-
-@statement("volumes_not_rescued")
+@statement("volumes_not_rescued", "{service}: {error}")
 class VolumesNotRescued(Statement):
     """Files could not be copied out of the container engine's volumes. `error` says where they are."""
 
     service: str
     error: str
-
-    def describe(self) -> str:
-        return f"{self.service}: {self.error}"

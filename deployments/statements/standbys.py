@@ -55,24 +55,18 @@ class StandbyTakesOver(Statement):
         return f"{self.reason}: the standby on {self.machine} takes over {format_group_names([self.group])}"
 
 
-@statement("primary_lost")
+@statement("primary_lost", "{host} is lost")
 class PrimaryLost(Statement):
     """The site or the machine of a group is lost."""
 
     host: str
 
-    def describe(self) -> str:
-        return f"{self.host} is lost"
 
-
-@statement("primary_refused")
+@statement("primary_refused", "{machine} does not take it")
 class PrimaryRefused(Statement):
     """The former machine of a group does not bid."""
 
     machine: str
-
-    def describe(self) -> str:
-        return f"{self.machine} does not take it"
 
 
 @statement("primary_on_standby_machine")
@@ -86,57 +80,36 @@ class PrimaryOnStandbyMachine(Statement):
         return f"{format_group_names([self.group])} runs on {self.machine} now"
 
 
-@statement("needs_standby")
+@statement("needs_standby", "they lack a standby")
 class NeedsStandby(Statement):
     """A group has too few standbys."""
 
-    def describe(self) -> str:
-        return "they lack a standby"
 
-
-@statement("kept_as_standby")
+@statement("kept_as_standby", "they are a standby")
 class KeptAsStandby(Statement):
     """Instances are prepared, and not started."""
 
-    def describe(self) -> str:
-        return "they are a standby"
 
-
-@statement("standby_unneeded")
+@statement("standby_unneeded", "the standby is no longer needed")
 class StandbyUnneeded(Statement):
     """A group has more standbys than it needs."""
 
-    def describe(self) -> str:
-        return "the standby is no longer needed"
 
-
-@statement("standby_outdated")
+@statement("standby_outdated", "the standby does not have what runs now")
 class StandbyOutdated(Statement):
     """A standby is incomplete, or of another version."""
 
-    def describe(self) -> str:
-        return "the standby does not have what runs now"
 
-
-@statement("standby_yields")
+@statement("standby_yields", "what is to run comes first")
 class StandbyYields(Statement):
     """A standby gives its reservation up while a primary is placed."""
 
-    def describe(self) -> str:
-        return "what is to run comes first"
 
-
-@statement("standby_gone")
+@statement("standby_gone", "its site no longer has it")
 class StandbyGone(Statement):
     """The site of a standby has ended it."""
 
-    def describe(self) -> str:
-        return "its site no longer has it"
 
-
-@statement("no_other_standby_machine")
+@statement("no_other_standby_machine", "no other machine bids for the standby")
 class NoOtherStandbyMachine(Statement):
     """The machine of a failed standby may be asked again."""
-
-    def describe(self) -> str:
-        return "no other machine bids for the standby"

@@ -6,12 +6,9 @@ from deployments.statements.lists import format_names
 from node.pages.rules.formats import format_count
 
 
-@statement("waking")
+@statement("waking", "waking")
 class Waking(Statement):
     """A sleeping deployment looks for capacity."""
-
-    def describe(self) -> str:
-        return "waking"
 
 
 @statement("reserving_capacity")
@@ -35,14 +32,11 @@ class CapacityReserved(Statement):
         return f"capacity is reserved for {self.site}" if self.site else "capacity is reserved"
 
 
-@statement("waiting_for_network")
+@statement("waiting_for_network", "waiting for the private network: {missing}")
 class WaitingForNetwork(Statement):
     """New instances wait for the links of their private network."""
 
     missing: str
-
-    def describe(self) -> str:
-        return f"waiting for the private network: {self.missing}"
 
 
 @statement("starting")
@@ -65,38 +59,26 @@ class WaitingForFormerServices(Statement):
         return f"waiting for the end of the former {format_names(self.services)}"
 
 
-@statement("everything_started")
+@statement("everything_started", "everything has started")
 class EverythingStarted(Statement):
     """The launch is complete."""
 
     service_count: int
 
-    def describe(self) -> str:
-        return "everything has started"
 
-
-@statement("everything_up")
+@statement("everything_up", "everything is up")
 class EverythingUp(Statement):
     """The deployment runs again after an update or a problem."""
 
-    def describe(self) -> str:
-        return "everything is up"
 
-
-@statement("partly_started_again")
+@statement("partly_started_again", "a part of it starts again")
 class PartlyStartedAgain(Statement):
     """Some services of an ended deployment were started."""
 
-    def describe(self) -> str:
-        return "a part of it starts again"
 
-
-@statement("only_standby_left")
+@statement("only_standby_left", "it stands by")
 class OnlyStandbyLeft(Statement):
     """Everything has ended, except a standby."""
-
-    def describe(self) -> str:
-        return "it stands by"
 
 
 @statement("some_services_failed")
@@ -110,14 +92,11 @@ class SomeServicesFailed(Statement):
         return f"{self.failed_count} of {format_count(self.service_count, 'service')} failed"
 
 
-@statement("not_up")
+@statement("not_up", "not up: {problem}")
 class NotUp(Statement):
     """A deployment that ran no longer counts as running."""
 
     problem: Statement
-
-    def describe(self) -> str:
-        return f"not up: {self.problem}"
 
 
 @statement("crash_loop")
@@ -144,14 +123,11 @@ class FailingHealthCheck(Statement):
         return f"{self.service} is unhealthy" + (f": {self.output}" if self.output else "")
 
 
-@statement("former_version_kept")
+@statement("former_version_kept", "{failure}; its former version keeps running")
 class FormerVersionKept(Statement):
     """A successor could not be prepared."""
 
     failure: Statement
-
-    def describe(self) -> str:
-        return f"{self.failure}; its former version keeps running"
 
 
 @statement("rollback_incomplete")
@@ -164,12 +140,9 @@ class RollbackIncomplete(Statement):
         return f"not at the wanted version, because going back has failed: {format_names(self.services)}"
 
 
-@statement("everything_finished")
+@statement("everything_finished", "everything has finished")
 class EverythingFinished(Statement):
     """All tasks have completed."""
-
-    def describe(self) -> str:
-        return "everything has finished"
 
 
 @statement("stopping")
@@ -182,12 +155,9 @@ class Stopping(Statement):
         return f"stopping: {self.failure}" if self.failure else "stopping"
 
 
-@statement("everything_stopped")
+@statement("everything_stopped", "everything is stopped")
 class EverythingStopped(Statement):
     """Nothing of the deployment runs any more."""
-
-    def describe(self) -> str:
-        return "everything is stopped"
 
 
 @statement("stop_unconfirmed")
@@ -200,19 +170,13 @@ class StopUnconfirmed(Statement):
         return f"asked to stop, {format_names(self.hosts)} not reached yet"
 
 
-@statement("stop_confirmed")
+@statement("stop_confirmed", "everything is stopped: all sites and machines have confirmed it")
 class StopConfirmed(Statement):
     """The last site or machine has confirmed the stop."""
 
-    def describe(self) -> str:
-        return "everything is stopped: all sites and machines have confirmed it"
 
-
-@statement("stop_assumed")
+@statement("stop_assumed", "it counts as stopped, because {machine} was given up")
 class StopAssumed(Statement):
     """A machine that never confirmed a stop was given up."""
 
     machine: str
-
-    def describe(self) -> str:
-        return f"it counts as stopped, because {self.machine} was given up"

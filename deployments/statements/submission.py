@@ -5,14 +5,11 @@ from deployments.consent.rules import OWN_ONLY_MESSAGE, Machines
 from node.pages.rules.formats import format_time_span
 
 
-@statement("submitted")
+@statement("submitted", "submitted by {owner}")
 class Submitted(Statement):
     """A deployment has been stored."""
 
     owner: str
-
-    def describe(self) -> str:
-        return f"submitted by {self.owner}"
 
 
 @statement("secrets_generated")
@@ -47,12 +44,9 @@ class SleepDefaultApplied(Statement):
         return f"sleep_after: {format_time_span(self.after_s)}, this site's {which} for work with GPUs"
 
 
-@statement("public_port_does_not_wake")
+@statement("public_port_does_not_wake", "a public port does not wake it: use its web address, ssh or forward")
 class PublicPortDoesNotWake(Statement):
     """A deployment that may sleep has a public port."""
-
-    def describe(self) -> str:
-        return "a public port does not wake it: use its web address, ssh or forward"
 
 
 @statement("file_warning")
@@ -66,15 +60,12 @@ class FileWarning(Statement):
         return self.message
 
 
-@statement("key_without_effect")
+@statement("key_without_effect", "{path}: {message}")
 class KeyWithoutEffect(Statement):
     """A key of the file is accepted, but does not take effect as written."""
 
     path: str
     message: str
-
-    def describe(self) -> str:
-        return f"{self.path}: {self.message}"
 
 
 @statement("allowed_machines_changed")

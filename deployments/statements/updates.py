@@ -46,14 +46,11 @@ class UpdateStateChanged(Statement):
         return f"{text}: {self.reason}" if self.reason else text
 
 
-@statement("updating")
+@statement("updating", "updating to version {version}")
 class Updating(Statement):
     """An update replaces instances."""
 
     version: int
-
-    def describe(self) -> str:
-        return f"updating to version {self.version}"
 
 
 @statement("update_paused")
@@ -78,51 +75,36 @@ class GoingBack(Statement):
         return f"going back to version {self.version}" + (f": {self.reason}" if self.reason else "")
 
 
-@statement("update_waits")
+@statement("update_waits", "{progress}: {obstacle}")
 class UpdateWaits(Statement):
     """An update is under way, and waits for the results of a job."""
 
     progress: Statement
     obstacle: Statement
 
-    def describe(self) -> str:
-        return f"{self.progress}: {self.obstacle}"
 
-
-@statement("canaries_up")
+@statement("canaries_up", "its canaries are up")
 class CanariesUp(Statement):
     """An update pauses as it was asked to."""
 
-    def describe(self) -> str:
-        return "its canaries are up"
 
-
-@statement("promoted")
+@statement("promoted", "promoted by {person}")
 class Promoted(Statement):
     """A person lets an update continue past its canaries."""
 
     person: str
 
-    def describe(self) -> str:
-        return f"promoted by {self.person}"
 
-
-@statement("stopped_during_update")
+@statement("stopped_during_update", "the deployment was stopped")
 class StoppedDuringUpdate(Statement):
     """An update is cancelled by the stop of its deployment."""
 
-    def describe(self) -> str:
-        return "the deployment was stopped"
 
-
-@statement("successor_completed")
+@statement("successor_completed", "{service} has ended, although it is to replace a service that runs")
 class SuccessorCompleted(Statement):
     """The new instance of a service has exited with code 0."""
 
     service: str
-
-    def describe(self) -> str:
-        return f"{self.service} has ended, although it is to replace a service that runs"
 
 
 @statement("ended_on_trial")

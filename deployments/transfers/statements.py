@@ -3,14 +3,11 @@
 from capabilities.rules.statements import Statement, statement
 
 
-@statement("transfer_stalled")
+@statement("transfer_stalled", "it has made no progress for too long: {cause}")
 class TransferStalled(Statement):
     """The transfer has waited for too long, and is given up."""
 
     cause: Statement
-
-    def describe(self) -> str:
-        return f"it has made no progress for too long: {self.cause}"
 
 
 @statement("transfer_waits_for_writers")
@@ -24,33 +21,21 @@ class TransferWaitsForWriters(Statement):
         return f"it finishes when nothing writes to {self.volume}: stop {', '.join(self.deployments)}"
 
 
-@statement("transfer_source_still_written")
+@statement("transfer_source_still_written", "something else still writes to the source")
 class TransferSourceStillWritten(Statement):
     """The source has changed during the last passes."""
 
-    def describe(self) -> str:
-        return "something else still writes to the source"
 
-
-@statement("transfer_deployment_deleted")
+@statement("transfer_deployment_deleted", "its deployment is deleted")
 class TransferDeploymentDeleted(Statement):
     """The deployment whose volume was to move no longer exists."""
 
-    def describe(self) -> str:
-        return "its deployment is deleted"
 
-
-@statement("restore_cancelled")
+@statement("restore_cancelled", "it was cancelled")
 class RestoreCancelled(Statement):
     """A person has cancelled a restore that a recovery needed."""
 
-    def describe(self) -> str:
-        return "it was cancelled"
 
-
-@statement("restore_no_longer_needed")
+@statement("restore_no_longer_needed", "its recovery has ended")
 class RestoreNoLongerNeeded(Statement):
     """The recovery that started the restore has ended."""
-
-    def describe(self) -> str:
-        return "its recovery has ended"

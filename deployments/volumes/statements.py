@@ -32,15 +32,15 @@ class VolumeExists(Statement):
         return f"volume {self.volume} exists already{where}{newer}"
 
 
-@statement("volume_new_on_peer")
+@statement(
+    "volume_new_on_peer",
+    "volume {volume} is new on the machine that `peer` names; the one on {machine} stays there",
+)
 class VolumeNewOnPeer(Statement):
     """A volume exists on `machine`, but the file names another machine."""
 
     volume: str
     machine: str
-
-    def describe(self) -> str:
-        return f"volume {self.volume} is new on the machine that `peer` names; the one on {self.machine} stays there"
 
 
 @statement("volume_unclaimed")
@@ -57,15 +57,12 @@ class VolumeUnclaimed(Statement):
         )
 
 
-@statement("volume_files_gone")
+@statement("volume_files_gone", "the files of the volume {volume} on {machine} are gone")
 class VolumeFilesGone(Statement):
     """The folder of a volume is missing."""
 
     volume: str
     machine: str
-
-    def describe(self) -> str:
-        return f"the files of the volume {self.volume} on {self.machine} are gone"
 
 
 @statement("waits_for_volume_files")
@@ -112,7 +109,11 @@ class UnnamedVolumeMounted(Statement):
         return f"{self.path} of {self.service}: volume {self.volume} {states[self.origin]}"
 
 
-@statement("unnamed_volume_unused")
+@statement(
+    "unnamed_volume_unused",
+    "this version does not mount the volume {volume}, which was {path} of {service}; its files stay until "
+    "the last deployment called {deployment} is deleted",
+)
 class UnnamedVolumeUnused(Statement):
     """A version no longer mounts an unnamed volume of an earlier one."""
 
@@ -120,12 +121,6 @@ class UnnamedVolumeUnused(Statement):
     path: str
     volume: str
     deployment: str
-
-    def describe(self) -> str:
-        return (
-            f"this version does not mount the volume {self.volume}, which was {self.path} of {self.service}; "
-            f"its files stay until the last deployment called {self.deployment} is deleted"
-        )
 
 
 @statement("volume_left_behind")

@@ -50,34 +50,26 @@ class FirewallWaiverChanged(Statement):
         return f"{self.person} {decision} that guests reach everything while the firewall does not hold"
 
 
-@statement("firewall_rule_changed")
+@statement("firewall_rule_changed", "{person} has changed the firewall rule for {subject}")
 class FirewallRuleChanged(Statement):
     """An operator has changed a rule. Everybody reads the timeline, so only the audit log has the addresses."""
 
     person: str
     subject: str
 
-    def describe(self) -> str:
-        return f"{self.person} has changed the firewall rule for {self.subject}"
 
-
-@statement("firewall_tampered")
+@statement(
+    "firewall_tampered",
+    "another program has removed or changed the firewall's table, and the machine has loaded it again; "
+    "after `nft flush ruleset` the container engine needs a restart",
+)
 class FirewallTampered(Statement):
     """The firewall's table was not as the machine had loaded it."""
 
-    def describe(self) -> str:
-        return (
-            "another program has removed or changed the firewall's table, and the machine has loaded it again; "
-            "after `nft flush ruleset` the container engine needs a restart"
-        )
 
-
-@statement("firewall_stopped_guests")
+@statement("firewall_stopped_guests", "{detail}; containers stopped because of this: {container_count}")
 class FirewallStoppedGuests(Statement):
     """The firewall could not be loaded, so the containers of guests were stopped."""
 
     detail: str
     container_count: int
-
-    def describe(self) -> str:
-        return f"{self.detail}; containers stopped because of this: {self.container_count}"

@@ -6,20 +6,14 @@ from capabilities.rules.statements import Statement, statement
 from node.pages.rules.formats import format_time_span
 
 
-@statement("machine_online")
+@statement("machine_online", "the machine is online")
 class MachineOnline(Statement):
     """The machine's worker has started."""
 
-    def describe(self) -> str:
-        return "the machine is online"
 
-
-@statement("machine_offline")
+@statement("machine_offline", "offline: its worker was stopped")
 class MachineOffline(Statement):
     """The machine's worker was stopped on purpose."""
-
-    def describe(self) -> str:
-        return "offline: its worker was stopped"
 
 
 @statement("machine_lost")
@@ -34,14 +28,11 @@ class MachineLost(Statement):
         return f"lost: its worker was last seen at {self.last_seen_at:%Y-%m-%d %H:%M:%S} UTC"
 
 
-@statement("machine_back")
+@statement("machine_back", "back after it was lost at {lost_at:%Y-%m-%d %H:%M:%S} UTC")
 class MachineBack(Statement):
     """A lost machine sends heartbeats again."""
 
     lost_at: datetime
-
-    def describe(self) -> str:
-        return f"back after it was lost at {self.lost_at:%Y-%m-%d %H:%M:%S} UTC"
 
 
 @statement("machine_was_offline")
@@ -54,20 +45,14 @@ class MachineWasOffline(Statement):
         return f"it was offline for {format_time_span(self.duration_s)}"
 
 
-@statement("machine_given_up")
+@statement("machine_given_up", "given up: it is not expected back")
 class MachineGivenUp(Statement):
     """An operator has removed the machine from the site."""
 
-    def describe(self) -> str:
-        return "given up: it is not expected back"
 
-
-@statement("machine_left_site")
+@statement("machine_left_site", "has left the site")
 class MachineLeftSite(Statement):
     """The machine has left the site by its own command."""
-
-    def describe(self) -> str:
-        return "has left the site"
 
 
 @statement("machine_invited")
@@ -82,22 +67,19 @@ class MachineInvited(Statement):
         return f"{invited} {self.name}" if self.name else invited
 
 
-@statement("machine_invitation_used")
+@statement(
+    "machine_invitation_used",
+    "{invitation} has used its invitation and knows the site's database and broker now",
+)
 class MachineInvitationUsed(Statement):
     """An invited machine has fetched its credentials."""
 
     invitation: str
 
-    def describe(self) -> str:
-        return f"{self.invitation} has used its invitation and knows the site's database and broker now"
 
-
-@statement("leader_chosen")
+@statement("leader_chosen", "is to lead the site")
 class LeaderChosen(Statement):
     """An operator has chosen the machine as the next leader."""
-
-    def describe(self) -> str:
-        return "is to lead the site"
 
 
 @statement("leadership_taken")
@@ -120,17 +102,11 @@ class DrainStarted(Statement):
         return "draining: accepts no new work" + (f" ({self.note})" if self.note else "")
 
 
-@statement("drain_finished")
+@statement("drain_finished", "drained: nothing runs here any more")
 class DrainFinished(Statement):
     """The last work has left a draining machine."""
 
-    def describe(self) -> str:
-        return "drained: nothing runs here any more"
 
-
-@statement("drain_ended")
+@statement("drain_ended", "accepts work again")
 class DrainEnded(Statement):
     """An operator has ended the draining."""
-
-    def describe(self) -> str:
-        return "accepts work again"

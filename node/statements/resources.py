@@ -19,12 +19,9 @@ def _describe_ability(executor: str) -> str:
     return _ABILITIES.get(executor, f"use the executor {executor}")
 
 
-@statement("hardware_changed")
+@statement("hardware_changed", "the hardware has changed")
 class HardwareChanged(Statement):
     """The machine has other processors, memory, disk or GPUs than before."""
-
-    def describe(self) -> str:
-        return "the hardware has changed"
 
 
 @statement("resources_offered")
@@ -45,105 +42,72 @@ class ResourcesOffered(Statement):
         )
 
 
-@statement("offer_withdrawn")
+@statement("offer_withdrawn", "no longer offers resources")
 class OfferWithdrawn(Statement):
     """The machine no longer offers resources."""
 
-    def describe(self) -> str:
-        return "no longer offers resources"
 
-
-@statement("gpu_faulty")
+@statement("gpu_faulty", "{gpu} is faulty: {detail}")
 class GpuFaulty(Statement):
     """A GPU has failed a check, and gets no work."""
 
     gpu: str
     detail: str
 
-    def describe(self) -> str:
-        return f"{self.gpu} is faulty: {self.detail}"
 
-
-@statement("gpu_recovered")
+@statement("gpu_recovered", "{gpu} works again")
 class GpuRecovered(Statement):
     """A faulty GPU has passed a check."""
 
     gpu: str
 
-    def describe(self) -> str:
-        return f"{self.gpu} works again"
 
-
-@statement("faulty_gpu_withdrawn")
+@statement("faulty_gpu_withdrawn", "a faulty GPU is no longer offered")
 class FaultyGpuWithdrawn(Statement):
     """A faulty GPU was taken out of the offer."""
 
-    def describe(self) -> str:
-        return "a faulty GPU is no longer offered"
 
-
-@statement("stray_reservation_freed")
+@statement("stray_reservation_freed", "{allocation_id} has ended or is gone: its resources are freed")
 class StrayReservationFreed(Statement):
     """The ledger still had resources or ports for an allocation that has ended."""
 
     allocation_id: str
 
-    def describe(self) -> str:
-        return f"{self.allocation_id} has ended or is gone: its resources are freed"
 
-
-@statement("reservation_restored")
+@statement("reservation_restored", "{allocation_id} ran without reserved resources: they are reserved again")
 class ReservationRestored(Statement):
     """The ledger had no resources for a running allocation."""
 
     allocation_id: str
 
-    def describe(self) -> str:
-        return f"{self.allocation_id} ran without reserved resources: they are reserved again"
 
-
-@statement("benchmark_done")
+@statement("benchmark_done", "benchmark done")
 class BenchmarkDone(Statement):
     """A benchmark has measured the machine."""
 
-    def describe(self) -> str:
-        return "benchmark done"
 
-
-@statement("benchmark_failed")
+@statement("benchmark_failed", "no benchmark: {cause}")
 class BenchmarkFailed(Statement):
     """A benchmark has no result."""
 
     cause: Statement
 
-    def describe(self) -> str:
-        return f"no benchmark: {self.cause}"
 
-
-@statement("benchmark_disturbed")
+@statement("benchmark_disturbed", "work started on this machine in the meantime")
 class BenchmarkDisturbed(Statement):
     """Work has started between the request of a benchmark and its start."""
 
-    def describe(self) -> str:
-        return "work started on this machine in the meantime"
 
-
-@statement("benchmark_raised")
+@statement("benchmark_raised", "measuring failed: {detail}")
 class BenchmarkRaised(Statement):
     """The measuring program has failed."""
 
     detail: str
 
-    def describe(self) -> str:
-        return f"measuring failed: {self.detail}"
 
-
-@statement("benchmark_interrupted")
+@statement("benchmark_interrupted", "the worker ended during the benchmark")
 class BenchmarkInterrupted(Statement):
     """The worker ended while it measured."""
-
-    def describe(self) -> str:
-        return "the worker ended during the benchmark"
 
 
 @statement("executor_available")

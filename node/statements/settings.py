@@ -7,14 +7,11 @@ from capabilities.rules.statements import Statement, statement
 from node.pages.rules.local_time import format_local_time
 
 
-@statement("machine_renamed")
+@statement("machine_renamed", "name: {name}")
 class MachineRenamed(Statement):
     """An operator has given the machine another name."""
 
     name: str
-
-    def describe(self) -> str:
-        return f"name: {self.name}"
 
 
 @statement("machine_price_set")
@@ -72,26 +69,20 @@ class LoggerConfigured(Statement):
         )
 
 
-@statement("allowance_given")
+@statement("allowance_given", "allowance given: {allowance} for {holder}")
 class AllowanceGiven(Statement):
     """A person, a team or everybody may use something that is closed by default."""
 
     allowance: str
     holder: str
 
-    def describe(self) -> str:
-        return f"allowance given: {self.allowance} for {self.holder}"
 
-
-@statement("allowance_withdrawn")
+@statement("allowance_withdrawn", "allowance withdrawn: {allowance} for {holder}")
 class AllowanceWithdrawn(Statement):
     """An operator has withdrawn an allowance."""
 
     allowance: str
     holder: str
-
-    def describe(self) -> str:
-        return f"allowance withdrawn: {self.allowance} for {self.holder}"
 
 
 @statement("grant_expiring")
@@ -124,19 +115,13 @@ class LendingPaused(Statement):
         return f"{self.person} has {action}{end}"
 
 
-@statement("lending_resumed")
+@statement("lending_resumed", "{person} has resumed lending")
 class LendingResumed(Statement):
     """The machine accepts work of other sites again."""
 
     person: str
 
-    def describe(self) -> str:
-        return f"{self.person} has resumed lending"
 
-
-@statement("gpu_reclaimed")
+@statement("gpu_reclaimed", "its owner uses a GPU, so guests leave that card")
 class GpuReclaimed(Statement):
     """The owner's own programs need a GPU that guests use."""
-
-    def describe(self) -> str:
-        return "its owner uses a GPU, so guests leave that card"

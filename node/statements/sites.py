@@ -14,74 +14,53 @@ class SiteInvited(Statement):
         return f"invited {self.note or 'a site'}"
 
 
-@statement("invitation_withdrawn")
+@statement("invitation_withdrawn", "withdrew an invitation: {invitation}")
 class InvitationWithdrawn(Statement):
     """An operator has withdrawn an invitation that was not used."""
 
     invitation: str
 
-    def describe(self) -> str:
-        return f"withdrew an invitation: {self.invitation}"
 
-
-@statement("joined_site")
+@statement("joined_site", "joined {site}")
 class JoinedSite(Statement):
     """This site has used the invitation of another."""
 
     site: str
 
-    def describe(self) -> str:
-        return f"joined {self.site}"
 
-
-@statement("invited_site_joined")
+@statement("invited_site_joined", "{site} has joined")
 class InvitedSiteJoined(Statement):
     """Another site has used an invitation of this one."""
 
     site: str
 
-    def describe(self) -> str:
-        return f"{self.site} has joined"
 
-
-@statement("agreement_ended")
+@statement("agreement_ended", "ended the agreement with {site}")
 class AgreementEnded(Statement):
     """An operator has ended the agreement with another site."""
 
     site: str
 
-    def describe(self) -> str:
-        return f"ended the agreement with {self.site}"
 
-
-@statement("agreement_ended_there")
+@statement("agreement_ended_there", "{site} has ended the agreement")
 class AgreementEndedThere(Statement):
     """Another site has ended its agreement with this one."""
 
     site: str
 
-    def describe(self) -> str:
-        return f"{self.site} has ended the agreement"
 
-
-@statement("pool_member_joined")
+@statement("pool_member_joined", "{site} is now in a shared pool with this site")
 class PoolMemberJoined(Statement):
     """This site has learned of another member of a shared pool."""
 
     site: str
 
-    def describe(self) -> str:
-        return f"{self.site} is now in a shared pool with this site"
 
-
-@statement("pool_member_left")
+@statement("pool_member_left", "{site} is no longer in a shared pool with this site")
 class PoolMemberLeft(Statement):
     """A site's membership in a shared pool has ended, or that of this site."""
 
     site: str
-
-    def describe(self) -> str:
-        return f"{self.site} is no longer in a shared pool with this site"
 
 
 @statement("site_blocked")
@@ -95,14 +74,11 @@ class SiteBlocked(Statement):
         return f"blocked {self.site}" + (f": {self.note}" if self.note else "")
 
 
-@statement("site_unblocked")
+@statement("site_unblocked", "unblocked {site}")
 class SiteUnblocked(Statement):
     """The tokens of a blocked site count again."""
 
     site: str
-
-    def describe(self) -> str:
-        return f"unblocked {self.site}"
 
 
 @statement("site_clock_changed")
@@ -146,9 +122,6 @@ class SiteAddressesChanged(Statement):
         return f"its addresses are now {', '.join(self.addresses)}"
 
 
-@statement("site_shut_down")
+@statement("site_shut_down", "it has shut down")
 class SiteShutDown(Statement):
     """The other site has said goodbye."""
-
-    def describe(self) -> str:
-        return "it has shut down"

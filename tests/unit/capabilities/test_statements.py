@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from capabilities.rules.statements import STATEMENT_TYPES, PlainText, load_statement, statement
+from capabilities.rules.statements import STATEMENT_TYPES, PlainText, Statement, load_statement, statement
 from tests.support.statements import AWKWARD_NAMES, build_random_statement
 
 
@@ -55,3 +55,11 @@ def test_a_field_of_a_later_release_is_ignored():
 def test_a_code_cannot_be_registered_twice():
     with pytest.raises(ValueError, match="same code"):
         statement("text")(type("Other", (PlainText,), {}))
+
+
+@pytest.mark.parametrize(
+    ("template", "methods"), [("", {}), ("it ended", {"describe": lambda self: "it ended"})]
+)
+def test_a_statement_needs_either_a_template_or_a_describe_method(template, methods):
+    with pytest.raises(TypeError, match="either a template or"):
+        statement("other", template)(type("Other", (Statement,), methods))
