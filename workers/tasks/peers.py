@@ -102,8 +102,3 @@ def deliver_to(pk: int) -> None:
     """Send the messages that wait for one site."""
     for peer in Peer.objects.filter(pk=pk, blocked_at=None):
         try_with_peer(peer, outgoing.deliver_outgoing)
-
-
-@shared_task(name="workers.tasks.peers.greet_others")
-def discard_greeting(pk: int, since_s: float) -> None:
-    """Consume a message that release 0.6 has left in the broker. Sites no longer introduce each other that way."""

@@ -26,8 +26,3 @@ def tend() -> None:
 def convert_results(deployment_id: str) -> None:
     """Convert the results of an earlier release that are too large for a request to wait for."""
     convert_deployment_archives(deployment_id)
-
-
-@shared_task(name="workers.tasks.storage.fetch_results")
-def discard_results_fetch(allocation_id: str) -> None:
-    """Consume a message that release 0.6 has left in the broker. The next request fetches the results itself."""
