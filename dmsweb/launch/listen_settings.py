@@ -176,18 +176,3 @@ def describe_lost_address(home: Home) -> str:
         f"start finds that address again. To choose another, run `{DMS} site down`, then "
         f"`DMS_TLS=self {DMS} up --bind ADDRESS`; `--bind {LOOPBACK}` forgets it"
     )
-
-
-def describe_unremembered_address(home: Home, options: ListenOptions) -> str:
-    """Return the warning for a home that an earlier release last started with `--bind`; empty for other homes.
-
-    Those releases stored the address, but not whether it had TLS. Using it could expose the logins in plain HTTP.
-    """
-    last_bind = str(table.read_json(home.path("run", "last.json")).get("bind") or LOOPBACK)
-    is_known = home.path(*SETTINGS_FILE).exists() or home.is_service_home or membership.is_host(home)
-    if is_known or options.bind is not None or last_bind == LOOPBACK:
-        return ""
-    return (
-        f"the site listened on {last_bind} before, and now only on {LOOPBACK}. To go back, run `{DMS} site down`, "
-        f"then `DMS_TLS=self {DMS} up --bind {last_bind}`, which is remembered from then on"
-    )

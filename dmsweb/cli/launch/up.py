@@ -107,7 +107,6 @@ def start_site_and_wait(
     require_assets()
     wanted = listen_settings.load_remembered_settings(home).apply(options)
     usable = listen_settings.choose_usable_settings(home, options)
-    upgrade_warning = listen_settings.describe_unremembered_address(home, options)
     if usable.tls:
         os.environ["DMS_TLS"] = "self"
     started = control.start(home, usable.bind, usable.port, detach=detach)
@@ -120,8 +119,6 @@ def start_site_and_wait(
         for line in describe_first_login(first_start["admin"]) if first_start else []:
             print_progress(line)  # the account exists now, and nothing shows its password a second time
         raise
-    if upgrade_warning:
-        print_progress(f"warning: {upgrade_warning}")
     warn_about_lost_address(home)
     return started, first_start
 

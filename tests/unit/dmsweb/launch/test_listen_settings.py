@@ -135,16 +135,11 @@ def test_service_remembers_neither_address_nor_tls(home, monkeypatch):
     monkeypatch.setattr(home_module, "SERVICE", home.root)
     record_start(home, ListenSettings("127.0.0.2", 9000, True))
     assert listen_settings.choose_usable_settings(home, PLAIN_UP) == ListenSettings("127.0.0.1", 9000, False)
-    assert not listen_settings.describe_unremembered_address(home, PLAIN_UP)
 
 
-def test_upgraded_home_is_warned_instead_of_exposed_without_tls(home):
+def test_upgraded_home_is_not_exposed_without_tls(home):
     table.write_json(home.path("run", "last.json"), {"port": 9000, "bind": "127.0.0.2"})
     assert listen_settings.choose_usable_settings(home, PLAIN_UP) == ListenSettings("127.0.0.1", 9000, False)
-    assert "DMS_TLS=self ./dms up --bind 127.0.0.2" in listen_settings.describe_unremembered_address(
-        home, PLAIN_UP
-    )
-    assert not listen_settings.describe_unremembered_address(home, ListenOptions(bind="127.0.0.1"))
 
 
 @pytest.mark.parametrize(
