@@ -147,8 +147,7 @@ def _start_machines(state: BedState, report: Callable[[str], None], *, offered: 
             list(pool.map(peers.accept_all_sites, plan.sites))
         else:
             report("joining them to each other")
-            # An old site's `join` is refused. If it invites, the agreement stands, and works after its upgrade.
-            peers.join_all(plan.sites[::-1] if state.older else plan.sites, pool)
+            peers.join_all(plan.sites, pool)
         list(pool.map(peers.onboard, plan.sites))
         # The first invitation of a host starts the site again, which would interrupt another machine's joining.
         each = map if plan.hosts else pool.map

@@ -103,24 +103,15 @@ def onboard(site: MachineLayout, host: MachineLayout | None = None) -> None:
     """Onboard one core, a quarter of the memory and some disk of a machine. For a worker node, `host` is its site."""
     client = _connect(host or site)
     node_field = {"Node": site.name} if host else {}
-    until = time.monotonic() + NUMBERS.testbed_end_timeout_s
-    while True:
-        spec = client.call("/dms/node/hardware/spec", node_field)
-        ram = int(spec["Resources"]["ram"]["size"]) // MEMORY_DIVISOR
-        offer = {
-            "cpu": {"cores": 1},
-            "ram": {"size": f"{ram >> 20}MiB"},
-            "disk": {"size": f"{NUMBERS.testbed_disk_bytes >> 20}MiB"},
-        }
-        wanted = {"NoGPU": True, "Config": {"onboarded_resources": offer}} | node_field
-        try:
-            client.call("/dms/node/onboarding/onboard", wanted)
-            return
-        except Refusal as refusal:
-            # A worker of release 0.4 or earlier is ready before it has measured its machine.
-            if (ram and refusal.code != "not_measured") or time.monotonic() > until:
-                raise
-        time.sleep(POLL_S)
+    spec = client.call("/dms/node/hardware/spec", node_field)
+    ram = int(spec["Resources"]["ram"]["size"]) // MEMORY_DIVISOR
+    offer = {
+        "cpu": {"cores": 1},
+        "ram": {"size": f"{ram >> 20}MiB"},
+        "disk": {"size": f"{NUMBERS.testbed_disk_bytes >> 20}MiB"},
+    }
+    request = {"NoGPU": True, "Config": {"onboarded_resources": offer}} | node_field
+    client.call("/dms/node/onboarding/onboard", request)
 
 
 def _connect(site: MachineLayout) -> Transport:
