@@ -1,9 +1,9 @@
-"""A site at rest that is pooled over iroh, beside one of release 0.5 that is pooled over HTTPS.
+"""A site at rest that is pooled over iroh, beside one of an earlier release that is pooled over HTTPS.
 
 All four sites run at the same time in the homes of a test-bed, and are onboarded. `DMS_BENCH_WATCH_S` sets for how long
 they are watched.
 
-It needs root. The ratio is 0.88 for processor time, and 1.24 for memory.
+It needs root. The ratio to release 0.5 is 0.88 for processor time, and 1.24 for memory.
 """
 
 import os

@@ -1,6 +1,6 @@
 """This checkout against an earlier release, in turns: one container, fifty deployments of one, and short tasks.
 
-`--release` names it: a commit, a tag or a .tar.gz file. It runs with its own Python and packages, on the same engine.
+`--release` names it: a commit, a tag or a .tar.gz file. It runs with its own packages, on the same engine.
 
 A run takes five to twelve minutes, and the release installs its browser libraries with npm.
 
@@ -29,7 +29,7 @@ from bench.turns import in_turns
 from dmsweb.launch.assets import update_static_assets
 from dmsweb.testbed.release import unpack
 
-LAST_RELEASE = "07615f2f"
+LAST_RELEASE = "0ec8b6f40"
 BAR = 1.1
 TASKS = next(work for work in nomad.WORKS if work.short)
 

@@ -1,7 +1,6 @@
-"""Sites of a test-bed that run an earlier release: its files from git, with its own Python and packages."""
+"""Sites of a test-bed that run an earlier release: its files from git, with its own packages."""
 
 import os
-import re
 import shutil
 import subprocess
 import sys
@@ -11,15 +10,12 @@ from pathlib import Path
 from capabilities.rules.product import ROOT
 from capabilities.rules.refusal import Refusal
 
-# Releases up to 0.6 run on these with all their packages.
-OLDER_PYTHONS = ("python3.11", "python3.12", "python3.13")
-
 
 def parse(text: str) -> tuple[str, int]:
     """Return the revision and the number of sites of `REVISION:COUNT`; raise ValueError for other text."""
     revision, _, count = text.rpartition(":")
     if not revision or not (count.isascii() and count.isdecimal()) or revision.startswith("-"):
-        raise ValueError(f"{text[:80]!r} is not REVISION:COUNT, such as v0.1.0:2")
+        raise ValueError(f"{text[:80]!r} is not REVISION:COUNT, such as v0.7.0:2")
     return revision, int(count)
 
 
@@ -46,7 +42,7 @@ def unpack(revision: str, folder: Path) -> None:
     home = {"DMS_HOME": str(folder / "home")}
     if (folder / "dms").exists():
         # The launcher creates the environment. Where libp2p cannot be compiled, it goes on without.
-        launch = [_choose_python(folder), "dms", "--help"]
+        launch = [sys.executable, "dms", "--help"]
         _run(launch, folder, "installing its packages failed", home | {"DMS_P2P": "on"})
     python = get_python(folder)
     collect = [python, "-P", "manage.py", "collectstatic", "--noinput", "--verbosity", "0"]
@@ -59,25 +55,6 @@ def get_python(folder: Path | None) -> str:
     if folder is not None and (python := folder / ".venv" / "bin" / "python").exists():
         return str(python)
     return sys.executable
-
-
-def _choose_python(folder: Path) -> str:
-    """Return a Python that the release in `folder` supports."""
-    if not re.search(r"^OLDEST = \(3, 11\)", (folder / "dms").read_text(), re.MULTILINE):
-        return sys.executable
-    # The system's comes first, because every user can run it.
-    for directory in (*os.defpath.split(os.pathsep), *os.get_exec_path()):
-        for name in OLDER_PYTHONS:
-            if program := shutil.which(name, path=directory):
-                command = [program, "-c", "import ensurepip, sys; print(sys.executable)"]
-                probe = subprocess.run(command, cwd="/", capture_output=True, text=True, check=False)
-                if probe.returncode == 0:
-                    return os.path.realpath(probe.stdout.strip())
-    raise Refusal(
-        "testbed_failed",
-        f"this release needs one of {', '.join(OLDER_PYTHONS)} on PATH, with its module venv",
-        hint="uv python install 3.11",
-    )
 
 
 def build_environment(folder: Path) -> dict[str, str]:
