@@ -1,4 +1,8 @@
-"""File locks, by which the processes of a home divide work. The kernel frees a lock when its process ends."""
+"""File locks, by which processes divide work. Standard library only, because the launcher uses them, too.
+
+A lock belongs to the open file. The kernel frees it when that is closed, also by the end of the process. A fork shares
+the lock, and a program that the process starts does not.
+"""
 
 import fcntl
 import os
@@ -8,12 +12,19 @@ from pathlib import Path
 from typing import IO
 
 
+def acquire_lock(file: int | IO[str] | IO[bytes], *, shared: bool = False, wait: bool = True) -> bool:
+    """Lock an open file or folder. Without `wait`, return False if somebody else has the lock."""
+    try:
+        fcntl.flock(file, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | (0 if wait else fcntl.LOCK_NB))
+    except BlockingIOError:
+        return False
+    return True
+
+
 def lock_file_until_exit(path: Path, *, wait: bool = False) -> bool:
     """Lock a file until this process ends, and write the pid into it. Return False if another process has the lock."""
     file = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
-    try:
-        fcntl.flock(file, fcntl.LOCK_EX | (0 if wait else fcntl.LOCK_NB))
-    except BlockingIOError:
+    if not acquire_lock(file, wait=wait):
         os.close(file)
         return False
     with suppress(OSError):  # a full disk
@@ -27,7 +38,19 @@ def hold_file_lock(path: Path, *, shared: bool = False) -> Iterator[None]:
     path.parent.mkdir(parents=True, exist_ok=True)
     handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
     try:
-        fcntl.flock(handle, fcntl.LOCK_SH if shared else fcntl.LOCK_EX)
+        acquire_lock(handle, shared=shared)
+        yield
+    finally:
+        os.close(handle)
+
+
+@contextmanager
+def hold_folder_lock(folder: Path) -> Iterator[None]:
+    """Wait for the lock of a folder itself, and hold it. A missing folder is created, for its owner only."""
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        acquire_lock(handle)
         yield
     finally:
         os.close(handle)
@@ -61,10 +84,7 @@ def hold_file_lock_when_free(path: Path, wait: Callable[[], object]) -> Iterator
 def is_file_locked(path: Path) -> bool:
     """Say whether somebody holds the exclusive lock of a file. Two who ask at once do not see each other."""
     with suppress(FileNotFoundError), path.open("rb") as file:
-        try:
-            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        except BlockingIOError:
-            return True
+        return not acquire_lock(file, shared=True, wait=False)
     return False
 
 
@@ -73,9 +93,7 @@ def try_lock_file(path: Path) -> IO[bytes] | None:
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     while True:
         file = path.open("ab")
-        try:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
+        if not acquire_lock(file, wait=False):
             file.close()
             return None
         with suppress(FileNotFoundError):  # the holder before has deleted it since it was opened

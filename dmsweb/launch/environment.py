@@ -7,7 +7,6 @@ An installation can be interrupted at any point. Its processes end with the star
 waits for them and repeats what is incomplete.
 """
 
-import fcntl
 import hashlib
 import os
 import shutil
@@ -19,6 +18,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
+from capabilities.rules.file_locks import acquire_lock
 from capabilities.rules.product import INSTALLED
 from dmsweb.home import Home
 from dmsweb.launch import installer
@@ -90,11 +90,9 @@ def ensure_requirements(folder: Path, checkout: Path, lock: str, *options: str) 
 def hold_install_lock(folder: Path, report: Callable[[str], object]) -> Iterator[None]:
     """Install into `folder` alone: a second start says that it waits for the first."""
     with (folder / LOCK).open("w") as guard:
-        try:
-            fcntl.flock(guard, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
+        if not acquire_lock(guard, wait=False):
             report(f"waiting for another start, which installs into {folder}")
-            fcntl.flock(guard, fcntl.LOCK_EX)
+            acquire_lock(guard)
         yield
 
 

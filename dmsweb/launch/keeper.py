@@ -7,7 +7,6 @@ others wait for it while their own process runs, so Redis comes back even if tha
 Standard library only.
 """
 
-import fcntl
 import os
 import subprocess
 import sys
@@ -16,6 +15,7 @@ from pathlib import Path
 from typing import IO
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.file_locks import acquire_lock
 from capabilities.rules.product import DMS
 from dmsweb.home import Home
 from dmsweb.launch.broker import is_broker_responding
@@ -63,9 +63,7 @@ def acquire_broker_lock(home: Home) -> IO[str]:
 
 def _try_lock(home: Home) -> IO[str] | None:
     file = home.path("run", "redis.lock").open("w")
-    try:
-        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
+    if not acquire_lock(file, wait=False):
         file.close()
         return None
     return file

@@ -3,7 +3,6 @@
 The file is written before anything else is created, so that `down` always knows what to remove.
 """
 
-import fcntl
 import os
 import time
 from collections.abc import Iterator
@@ -12,6 +11,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.file_locks import acquire_lock
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.home import Home
@@ -150,16 +150,15 @@ def lock_testbed(folder: Path) -> Iterator[None]:
         folder.mkdir(parents=True, exist_ok=True)
         descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
         try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            # Another command may have removed and created the folder since it was opened.
-            if folder.exists() and folder.stat().st_ino == os.fstat(descriptor).st_ino:
-                yield
-                return
-        except BlockingIOError:
-            if time.monotonic() > until:
+            if acquire_lock(descriptor, wait=False):
+                # Another command may have removed and created the folder since it was opened.
+                if folder.exists() and folder.stat().st_ino == os.fstat(descriptor).st_ino:
+                    yield
+                    return
+            elif time.monotonic() > until:
                 raise Refusal(
                     "testbed_busy", f"another command is changing the test-bed in {folder}", status=409
-                ) from None
+                )
         finally:
             os.close(descriptor)
         time.sleep(POLL_S)

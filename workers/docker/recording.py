@@ -13,7 +13,6 @@ also gives all pieces of a long line one time, so the last state of a bar gets i
 The engine deletes the beginning of a long log. Before that happens, the copy takes the recording's place for good.
 """
 
-import fcntl
 import os
 import selectors
 import shutil
@@ -31,7 +30,7 @@ from pathlib import Path
 from urllib.parse import quote
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.rules.file_locks import hold_file_lock, is_file_locked
+from capabilities.rules.file_locks import acquire_lock, hold_file_lock, is_file_locked
 from deployments.logs.rules.query import LogQuery, to_epoch_ns
 from deployments.logs.rules.redraws import drop_overdrawn_pieces
 from deployments.logs.rules.text import NOTICE, LogPiece, build_lost_notice
@@ -131,7 +130,7 @@ class RecordingWriter:
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir(parents=True, mode=0o700)
         self._lock = os.open(folder / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        fcntl.flock(self._lock, fcntl.LOCK_EX)
+        acquire_lock(self._lock)
         if earlier is not None:
             for path in earlier.folder.glob("std*"):
                 shutil.copy(path, folder)

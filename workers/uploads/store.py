@@ -18,7 +18,6 @@ by its name, which begins with a dot. Owners share no chunks: whoever guesses a 
 If the site has a storage, the folder is a cache: a chunk is there before it is confirmed, and a miss reads from there.
 """
 
-import fcntl
 import heapq
 import mmap
 import os
@@ -34,6 +33,7 @@ from pathlib import Path
 from typing import Self
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.file_locks import acquire_lock
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.formats.bundle import FILES_VOLUME, Bundle, compute_chunk_digest, iter_chunk_sizes
@@ -557,7 +557,7 @@ class BundleStore:
         self.root.mkdir(mode=0o700, parents=True, exist_ok=True)
         file = os.open(self.root / "size", os.O_RDWR | os.O_CREAT, 0o600)
         try:
-            fcntl.flock(file, fcntl.LOCK_EX)
+            acquire_lock(file)
             before = 0 if anew else int(os.pread(file, 20, 0) or self._stored_bytes())
             is_limited = self.enforces_limits and not anew and size > 0
             held = max(0, before + self._sum_sibling_sizes() - self.results_bytes) if is_limited else 0

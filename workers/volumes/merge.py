@@ -3,16 +3,15 @@
 Only paths at which the bundles differ are looked at. Each step is atomic, and a repetition finds it done.
 """
 
-import fcntl
-import os
 import posixpath
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import AbstractContextManager, closing, suppress
 from dataclasses import dataclass, replace
 from itertools import accumulate, count
 from pathlib import Path
 from typing import Final
 
+from capabilities.rules.file_locks import hold_folder_lock
 from capabilities.rules.statements import Statement
 from deployments.formats.entries import (
     FILE,
@@ -90,17 +89,9 @@ def ensure_volume_folder(volume: Path, path: str, alive: Callable[[], object], u
                 files.put(BundleEntry(above, FOLDER, 0o755), user, ())
 
 
-@contextmanager
-def _lock_merges(volume: Path) -> Iterator[None]:
+def _lock_merges(volume: Path) -> AbstractContextManager[None]:
     """Let the services of an owner merge one at a time: several may share a volume."""
-    folder = get_seed_path(volume).parent
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        fcntl.flock(handle, fcntl.LOCK_EX)
-        yield
-    finally:
-        os.close(handle)
+    return hold_folder_lock(get_seed_path(volume).parent)
 
 
 def _list_changes(

@@ -4,24 +4,19 @@ Any other name that begins with `ledger` is an ordinary name. A file in the site
 the original's format.
 """
 
-import fcntl
 import json
 import os
 import re
 import time
 from collections.abc import Mapping
-from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules import keystore
+from capabilities.rules.file_locks import hold_folder_lock
 from capabilities.rules.gojson import loads
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 LEDGER_CONTEXT = "ledger"
 ALIASES_FILE = "ledger_aliases.json"
@@ -131,7 +126,7 @@ def set_wallet_alias(path: Path, alias: str, index: int) -> int | None:
     """Make `alias` mean the account `index`; return its previous account. Raises Refusal."""
     validate_wallet_alias(alias)
     validate_account_index(index)
-    with _lock_folder(path.parent):
+    with hold_folder_lock(path.parent):
         aliases = read_wallet_aliases(path)
         before = aliases.get(alias)
         if before != index:
@@ -141,7 +136,7 @@ def set_wallet_alias(path: Path, alias: str, index: int) -> int | None:
 
 def remove_wallet_alias(path: Path, alias: str) -> int:
     """Remove `alias`; return its account. Raises Refusal."""
-    with _lock_folder(path.parent):
+    with hold_folder_lock(path.parent):
         aliases = read_wallet_aliases(path)
         index = resolve_wallet_account(_PREFIX + validate_wallet_alias(alias), aliases)
         del aliases[alias]
@@ -156,18 +151,6 @@ def _build_file_refusal(path: Path, detail: str, where: str = "") -> Refusal:
         hint=f"correct it, remove it, or replace it by an earlier version: {path.name}.<seconds> in the same folder",
         reasons=(Reason("ledger_aliases", detail, where),) if where else (),
     )
-
-
-@contextmanager
-def _lock_folder(folder: Path) -> Iterator[None]:
-    """Lock the folder, so that no other process changes the file between reading and writing it."""
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX)
-        yield
-    finally:
-        os.close(descriptor)
 
 
 def _write(path: Path, aliases: Aliases) -> None:

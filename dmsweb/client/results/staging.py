@@ -8,7 +8,6 @@
 It is on the destination's file system, so that each file gets to its place with a rename.
 """
 
-import fcntl
 import os
 import shutil
 import tempfile
@@ -18,6 +17,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from capabilities.rules.file_locks import acquire_lock
 from capabilities.rules.refusal import Refusal
 from deployments.formats.selection.gitignore import GITIGNORE
 from deployments.formats.selection.select import RESULTS_FOLDER
@@ -89,11 +89,9 @@ def lock_folder(folder: Path, *, wait: bool = True) -> Iterator[bool]:
         try:
             handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
             stack.callback(os.close, handle)
-            fcntl.flock(handle, fcntl.LOCK_EX | (0 if wait else fcntl.LOCK_NB))
+            is_locked = acquire_lock(handle, wait=wait)
         except OSError:
             is_locked = False
-        else:
-            is_locked = True
         yield is_locked
 
 

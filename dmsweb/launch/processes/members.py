@@ -4,7 +4,6 @@ Each holds a lock on a file of its own in run/members/, which describes it. The 
 process ends, also in another container with the same home. Standard library only.
 """
 
-import fcntl
 import json
 import os
 import secrets
@@ -13,6 +12,7 @@ from dataclasses import asdict, dataclass, fields
 from pathlib import Path
 lazy import multiprocessing
 
+from capabilities.rules.file_locks import acquire_lock
 from capabilities.rules.version import get_release_version
 from dmsweb.home import Home
 from dmsweb.launch.processes import table
@@ -72,7 +72,7 @@ def register_process(home: Home, name: str, migrations: str) -> Path:
     # The file gets its name when it is locked and complete, so that nobody takes it for that of an ended process.
     draft = folder / secrets.token_hex(8)
     handle = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    fcntl.flock(handle, fcntl.LOCK_EX)
+    acquire_lock(handle)
     os.write(handle, json.dumps(asdict(member)).encode())
     return draft.rename(draft.with_suffix(".json"))
 
@@ -86,9 +86,7 @@ def record_listen_url(file: Path, url: str) -> None:
 def is_process_alive(file: Path) -> bool:
     """Say whether the process of this file runs. Delete the file if it does not."""
     with suppress(FileNotFoundError), file.open() as opened:
-        try:
-            fcntl.flock(opened, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        except BlockingIOError:
+        if not acquire_lock(opened, shared=True, wait=False):
             return True
         file.unlink()
     return False

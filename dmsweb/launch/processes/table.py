@@ -4,7 +4,6 @@ The process that holds the lock (flock on run/supervisor.lock) runs the site. Th
 """
 
 import contextlib
-import fcntl
 import json
 import os
 import signal
@@ -13,6 +12,7 @@ from pathlib import Path
 from typing import IO, Any, Final, NamedTuple
 
 from capabilities.rules.atomic_files import PRIVATE, write_atomically
+from capabilities.rules.file_locks import acquire_lock
 from dmsweb.home import Home
 
 # A process that hangs in the kernel may never end, and may hold nothing that the next start needs.
@@ -46,9 +46,7 @@ def take_lock(home: Home) -> IO[str] | None:
     """Take the lock and write this process' pid into it; return None if another process holds it."""
     path = home.path("run", "supervisor.lock")
     file = os.fdopen(os.open(path, os.O_RDWR | os.O_CREAT, 0o600), "r+")
-    try:
-        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
+    if not acquire_lock(file, wait=False):
         file.close()
         return None
     file.seek(0)
@@ -70,10 +68,8 @@ def find_supervisor_pid(home: Home) -> int | None:
     except OSError:
         return None
     with file:
-        try:
-            # Shared, so that two who look at once do not take each other for the supervisor.
-            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        except BlockingIOError:
+        # Shared, so that two who look at once do not take each other for the supervisor.
+        if not acquire_lock(file, shared=True, wait=False):
             text = file.read().strip()
             return int(text) if text.isdigit() else -1
     return None

@@ -6,7 +6,6 @@ DMS_HOME/work/process/<node hash>/<execution>/
     stdout.log[.0,.1] stderr.log[.0,.1]                  etc/ scripts/ work/ root/
 """
 
-import fcntl
 import hashlib
 import json
 import os
@@ -18,6 +17,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
+from capabilities.rules.file_locks import acquire_lock
 from workers.executors.base import Cause, Execution, ExecutionState, ExecutorError
 from workers.executors.process.shim import (
     list_sandbox_pids,
@@ -97,10 +97,7 @@ class ExecutionFolder:
         """Hold the execution's lock. Without `wait`, yield False when another process holds it."""
         handle = os.open(self.path / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
-            fcntl.flock(handle, fcntl.LOCK_EX | (0 if wait else fcntl.LOCK_NB))
-            yield True
-        except BlockingIOError:
-            yield False
+            yield acquire_lock(handle, wait=wait)
         finally:
             os.close(handle)
 

@@ -9,7 +9,6 @@ They lie among the owner's volumes, so that they are measured, listed and counte
 so it cannot put a link in the place of the folder that the engine mounts.
 """
 
-import fcntl
 import logging
 import os
 import time
@@ -18,6 +17,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+from capabilities.rules.file_locks import acquire_lock
 from deployments.formats.bundle import CACHES_VOLUME
 from workers.docker import folders
 from workers.executors.base import ExecutorError
@@ -108,9 +108,9 @@ def _try_lock(place: Path, *, exclusive: bool) -> Iterator[int | None]:
         return
     try:
         held = False
-        with suppress(BlockingIOError, FileNotFoundError):
-            fcntl.flock(file, (fcntl.LOCK_EX if exclusive else fcntl.LOCK_SH) | fcntl.LOCK_NB)
-            held = os.path.samestat(os.fstat(file), path.stat())
+        if acquire_lock(file, shared=not exclusive, wait=False):
+            with suppress(FileNotFoundError):
+                held = os.path.samestat(os.fstat(file), path.stat())
         yield file if held else None
     finally:
         os.close(file)

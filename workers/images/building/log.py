@@ -1,6 +1,5 @@
 """The output of a build, with which the log of the attempt begins."""
 
-import fcntl
 import os
 import shutil
 import time
@@ -10,6 +9,7 @@ from pathlib import Path
 from typing import Self
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.file_locks import acquire_lock
 from deployments.logs.rules.query import LogQuery
 from deployments.logs.rules.text import LogPiece
 from workers.docker.recording import LOCK, WHOLE, Recording
@@ -55,7 +55,7 @@ class BuildLog:
             shutil.rmtree(self.folder, ignore_errors=True)
             self.folder.mkdir(parents=True, mode=0o700)
             self._lock = os.open(self.folder / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-            fcntl.flock(self._lock, fcntl.LOCK_EX)
+            acquire_lock(self._lock)
             self._log = RotatingLog(str(self.folder / "stderr.log"), 2 * NUMBERS.log_max_bytes)
         self._log.write(text if isinstance(text, bytes) else text.encode(errors="replace"), time.time_ns())
 
