@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.atomic_files import write_atomically
 from capabilities.rules.file_locks import hold_file_lock_if_free
 from capabilities.rules.refusal import Refusal
 from deployments.backups.services import require_restore_target
@@ -54,11 +55,8 @@ class FetchedSnapshot:
             place.mkdir(mode=0o700, parents=True)
             restic.restore(snapshot.restic_id, place / "snapshot")
             file_owners = self._load_owners(restic, snapshot, top)
-            unfinished = place / "unfinished"
-            unfinished.write_text(
-                "".join(f"{json.dumps([path, *owner])}\n" for path, owner in file_owners.items())
-            )
-            unfinished.replace(owners_path)
+            lines = (f"{json.dumps([path, *owner])}\n" for path, owner in file_owners.items())
+            write_atomically(owners_path, "".join(lines))
         with owners_path.open("rb") as file:
             self.owners = dict(owners.parse_file_owners(file))
 

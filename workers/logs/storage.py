@@ -15,6 +15,7 @@ from django.conf import settings
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.connections import close_database_connection
+from capabilities.rules.atomic_files import write_atomically
 from capabilities.rules.file_locks import hold_file_lock
 from capabilities.rules.legacy_text import is_gap_notice
 from deployments.logs.rules.query import LogQuery
@@ -172,8 +173,7 @@ def append_log_pieces(
             shutil.rmtree(target, ignore_errors=True)
             target.mkdir(mode=0o700)
         _write([pieces], target)
-        (target / f"{CURSOR}.new").write_text(end)
-        (target / f"{CURSOR}.new").replace(target / CURSOR)
+        write_atomically(target / CURSOR, end)
         _link_newest_attempt(folder, max(list_local_log_attempts(allocation)))
         _drop_oldest(allocation)
 

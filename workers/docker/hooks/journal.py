@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
+from capabilities.rules.atomic_files import write_atomically
 from deployments.logs.rules.query import LogQuery
 from deployments.logs.rules.text import STREAM_NUMBERS, LogPiece
 from workers.docker.streams import HEADER_BYTES, iter_frames
@@ -36,9 +37,7 @@ class HookJournal:
     def record_progress(self, hook: str, text: str) -> None:
         """Store how far a hook has come."""
         self.open()
-        fresh = self.folder / f".{hook}"
-        fresh.write_text(text)
-        fresh.replace(self.folder / hook)
+        write_atomically(self.folder / hook, text)
 
     def read_progress(self, hook: str) -> str:
         """Return the note about a hook; an empty text if it has not begun."""

@@ -12,6 +12,7 @@ from ipaddress import IPv4Network
 from itertools import chain
 from pathlib import Path
 
+from capabilities.rules.atomic_files import write_atomically
 from capabilities.rules.file_locks import hold_file_lock
 from workers.networks.names.machine_shares import SegmentShare
 
@@ -152,9 +153,7 @@ class AddressPools:
             yield pool
             if asdict(pool) != before:
                 self._folder.mkdir(parents=True, exist_ok=True)
-                temporary = self._folder / "new"
-                temporary.write_text(json.dumps(asdict(pool)))
-                temporary.replace(self._folder / name)
+                write_atomically(self._folder / name, json.dumps(asdict(pool)))
 
     def drop(self, deployment_id: str) -> None:
         """Forget a deployment that has ended."""

@@ -4,6 +4,7 @@ import json
 import logging
 from pathlib import Path
 
+from capabilities.rules.atomic_files import PRIVATE, write_atomically
 from node.p2p.scores import PeerScore, ScoreEvent
 
 logger = logging.getLogger(__name__)
@@ -35,11 +36,8 @@ def save_peer_scores(path: Path, rows: list[PeerScore]) -> None:
         }
         for row in rows
     ]
-    fresh = path.with_name(f".{path.name}.new")
     try:
-        fresh.write_text(json.dumps({"form": FORMAT_VERSION, "scores": documents}))
-        fresh.chmod(0o600)
-        fresh.replace(path)
+        write_atomically(path, json.dumps({"form": FORMAT_VERSION, "scores": documents}), mode=PRIVATE)
     except OSError as error:
         logger.warning("the scores cannot be kept in %s: %s", path, error)
 
