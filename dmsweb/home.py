@@ -15,6 +15,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from capabilities.rules.atomic_files import create_private_file
+
 # The home of the site that `dms install` makes a systemd service.
 SERVICE = Path("/var/lib/dms")
 # This folder exists on a machine that systemd has started.
@@ -123,7 +125,7 @@ class Home:
             return path.read_text().strip()
         except FileNotFoundError:
             text = secrets.token_urlsafe(size)
-            write_private(path, text)
+            create_private_file(path, text)
             return path.read_text().strip()
 
     def get_passphrase(self) -> str:
@@ -140,19 +142,3 @@ def _restrict_to_owner(path: Path) -> None:
         mode = path.lstat().st_mode
         if mode & OTHERS and not stat.S_ISLNK(mode):
             path.chmod(stat.S_IMODE(mode) & ~OTHERS)
-
-
-def write_private(path: Path, text: str) -> None:
-    """Write `text` atomically to the new file `path` with mode 0600; keep the file if it exists already."""
-    temporary = path.with_name(f".{path.name}.{os.getpid()}.{secrets.token_hex(4)}")
-    handle = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    with os.fdopen(handle, "w") as file:
-        file.write(text)
-        file.flush()
-        os.fsync(file.fileno())
-    try:
-        os.link(temporary, path)
-    except FileExistsError:
-        pass
-    finally:
-        temporary.unlink()

@@ -1,4 +1,4 @@
-"""Replaces a file so that readers see either its old or its new content. The launcher uses this, too."""
+"""Writes a file so that readers never see a part of its content. The launcher uses this, too."""
 
 import os
 from collections.abc import Iterator
@@ -15,7 +15,7 @@ DEFAULT_MODE: Final = 0o666
 @contextmanager
 def open_replacement(path: Path, *, mode: int = DEFAULT_MODE) -> Iterator[IO[bytes]]:
     """Yield a new file. It replaces `path` if the block succeeds, and is removed otherwise."""
-    temporary = path.with_name(f".{os.urandom(8).hex()}.new")
+    temporary = _choose_temporary_path(path)
     file = open(temporary, "x+b", opener=partial(os.open, mode=mode))  # noqa: SIM115 - closed below
     try:
         with file:
@@ -35,3 +35,20 @@ def write_atomically(
         if is_durable:
             file.flush()
             os.fsync(file.fileno())
+
+
+def create_private_file(path: Path, text: str) -> bool:
+    """Create a file with mode 0600, complete and flushed to the disk. If it exists, keep it and return False."""
+    temporary = _choose_temporary_path(path)
+    write_atomically(temporary, text, mode=PRIVATE, is_durable=True)
+    try:
+        os.link(temporary, path)  # unlike a rename, this never replaces a file
+    except FileExistsError:
+        return False
+    finally:
+        temporary.unlink()
+    return True
+
+
+def _choose_temporary_path(path: Path) -> Path:
+    return path.with_name(f".{os.urandom(8).hex()}.new")

@@ -11,7 +11,8 @@ import socket
 import sys
 from pathlib import Path
 
-from dmsweb.home import Home, write_private
+from capabilities.rules.atomic_files import create_private_file
+from dmsweb.home import Home
 from dmsweb.launch.report import StartupError
 
 PROGRAMS = ("redis-server", "valkey-server")
@@ -77,7 +78,7 @@ def build_broker_command(program: str, home: Home, max_memory_bytes: int) -> lis
         # The password is in a file because every user of the machine can read the command line.
         path = home.path("run", "redis.conf")
         path.unlink(missing_ok=True)
-        write_private(path, f"requirepass {home.get_or_create_secret(PASSWORD)}\n")
+        create_private_file(path, f"requirepass {home.get_or_create_secret(PASSWORD)}\n")
         file = [str(path)]
     options = {
         "port": "0",

@@ -8,7 +8,8 @@ from enum import StrEnum
 from pathlib import Path
 from urllib.parse import parse_qsl, quote, urlencode
 
-from dmsweb.home import Home, write_private
+from capabilities.rules.atomic_files import create_private_file
+from dmsweb.home import Home
 
 
 class SharedService(StrEnum):
@@ -29,7 +30,7 @@ def save_pin(home: Home, service: str, text: str) -> None:
     if path.exists() and path.read_text() != text:
         path.unlink(missing_ok=True)
     if text:
-        write_private(path, text)
+        create_private_file(path, text)
 
 
 def replace_pins(home: Home, certificates: Mapping[str, str]) -> None:
@@ -42,7 +43,7 @@ def add_missing_pins(home: Home, certificates: Mapping[str, str]) -> bool:
     """Store the certificates of the services that have none in this home; return whether there were any."""
     missing = [service for service in certificates if not get_pin_path(home, service).exists()]
     for service in missing:
-        write_private(get_pin_path(home, service), certificates[service])
+        create_private_file(get_pin_path(home, service), certificates[service])
     return bool(missing)
 
 

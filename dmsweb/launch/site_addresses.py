@@ -10,9 +10,10 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from capabilities.rules import hosts
+from capabilities.rules.atomic_files import create_private_file
 from dmsweb.database.address import SCHEMES, DatabaseAddress
 from dmsweb.env import env_text
-from dmsweb.home import Home, write_private
+from dmsweb.home import Home
 from dmsweb.launch import pins
 from dmsweb.launch.hosts import membership
 
@@ -108,7 +109,7 @@ def save_addresses(home: Home, addresses: SharedAddresses) -> None:
         "host_did": addresses.host_did,
     }
     _get_path(home).unlink(missing_ok=True)
-    write_private(_get_path(home), json.dumps(document))
+    create_private_file(_get_path(home), json.dumps(document))
 
 
 def load_addresses(home: Home) -> SharedAddresses | None:

@@ -12,8 +12,9 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
+from capabilities.rules.atomic_files import create_private_file
 from capabilities.rules.hosts import DASHBOARD_HOST
-from dmsweb.home import Home, write_private
+from dmsweb.home import Home
 
 YEARS = 10
 
@@ -32,7 +33,7 @@ def ensure_certificate_in(folder: Path, hosts: Iterable[str]) -> None:
         return
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     for left in ("key.pem", "certificate.pem"):
-        # One file without the other is useless, and `write_private` does not replace files.
+        # One file without the other is useless, and `create_private_file` does not replace files.
         (folder / left).unlink(missing_ok=True)
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "DMS site")])
@@ -55,8 +56,10 @@ def ensure_certificate_in(folder: Path, hosts: Iterable[str]) -> None:
     private = key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
-    write_private(folder / "key.pem", private.decode())
-    write_private(folder / "certificate.pem", certificate.public_bytes(serialization.Encoding.PEM).decode())
+    create_private_file(folder / "key.pem", private.decode())
+    create_private_file(
+        folder / "certificate.pem", certificate.public_bytes(serialization.Encoding.PEM).decode()
+    )
 
 
 def _iter_subject_names(hosts: Iterable[str]) -> Iterator[x509.GeneralName]:

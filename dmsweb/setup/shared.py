@@ -7,10 +7,10 @@ from typing import Any
 from django.conf import settings
 from django.utils import timezone
 
+from capabilities.rules.atomic_files import create_private_file
 from capabilities.rules.refusal import Refusal
 from dmsweb.database.address import DatabaseAddress
 from dmsweb.env import env_text
-from dmsweb.home import write_private
 from dmsweb.launch.broker import (
     LISTEN,
     build_shared_broker_url,
@@ -97,7 +97,7 @@ def _open_services() -> None:
         save_pin(home, service, text)  # a host needs them while another one leads
     if SharedService.BROKER in certificates:
         # Whoever runs Redis notices the file, and starts `dmsweb.launch.broker_tls`.
-        write_private(get_broker_key_path(home), derive_broker_certificate(home).server_file)
+        create_private_file(get_broker_key_path(home), derive_broker_certificate(home).server_file)
 
 
 def _collect_certificates() -> tuple[dict[str, str], list[tuple[str, str]]]:

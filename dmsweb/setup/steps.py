@@ -14,11 +14,11 @@ from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
 from capabilities.people.rules import ADMIN
+from capabilities.rules.atomic_files import create_private_file
 from capabilities.rules.refusal import Refusal
 from dmsweb.accounts.models import ApiToken, User
 from dmsweb.accounts.roles import assign_role
 from dmsweb.accounts.services import create_user
-from dmsweb.home import write_private
 from dmsweb.launch.processes.members import is_site_running
 from node.broker_pinning import build_pin_options
 from node.models import Node
@@ -120,7 +120,7 @@ def ensure_local_token() -> None:
         return
     _, text = ApiToken.objects.create(user=user, expiry=None, name=LOCAL_TOKEN_NAME)
     path.unlink(missing_ok=True)
-    write_private(path, text)
+    create_private_file(path, text)
 
 
 def mute_live_warnings_if_down() -> None:

@@ -19,6 +19,7 @@ from django.db.models import QuerySet
 from django.utils import timezone
 
 from capabilities.people.models import RoleHolding
+from capabilities.rules.atomic_files import create_private_file
 from capabilities.rules.refusal import Refusal
 from capabilities.selectors import get_site_context
 from deployments.bids.services.rounds import REQUEST
@@ -47,7 +48,7 @@ from deployments.versions.pending_work import list_pending_work
 from deployments.versions.selectors import find_readable_ensemble
 from deployments.volumes.external import list_missing_external_volumes
 from dmsweb.accounts.models import ApiToken, User
-from dmsweb.home import Home, write_private
+from dmsweb.home import Home
 from dmsweb.launch.doctor.upgrade import NOTE, list_upgrade_steps_since
 from node.allowances.rules import PUBLIC_PORTS, build_image_allowance, has_allowance
 from node.images.rules import resolve_image_ids
@@ -275,4 +276,4 @@ def record_upgrade_steps(home: Home, now: datetime) -> None:
         if affected is True or names:
             signs[sign] = names
     note = {"release": release, "day": f"{upgraded_at:%Y-%m-%d}", "signs": signs}
-    write_private(home.path(*NOTE), json.dumps(note))
+    create_private_file(home.path(*NOTE), json.dumps(note))

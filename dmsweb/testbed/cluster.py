@@ -12,10 +12,10 @@ from pathlib import Path
 from string import Template
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.atomic_files import create_private_file
 from capabilities.rules.product import ROOT
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.variables import parse_variables
-from dmsweb.home import write_private
 from dmsweb.launch.pins import join_url_options
 from dmsweb.launch.processes.logs import read_last_log_line
 from dmsweb.testbed import database
@@ -131,5 +131,5 @@ def _get_folder(host: MachineLayout) -> Path:
 def _ensure_password(plan: BedLayout) -> str:
     path = plan.folder / f"{plan.prefix}password"
     if not path.exists():
-        write_private(path, secrets.token_hex(12))
+        create_private_file(path, secrets.token_hex(12))
     return path.read_text()

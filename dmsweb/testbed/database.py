@@ -15,8 +15,8 @@ from pathlib import Path
 import psycopg
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.atomic_files import create_private_file
 from capabilities.rules.refusal import Refusal
-from dmsweb.home import write_private
 from dmsweb.launch.processes.logs import read_last_log_line
 from dmsweb.setup.certificate import ensure_certificate_in
 from dmsweb.testbed.rules.plan import DATABASE_PORT, MachineLayout
@@ -93,7 +93,7 @@ def _init_data_folder(site: MachineLayout) -> None:
     account = pwd.getpwnam(_choose_system_user())
     with suppress(FileNotFoundError):
         _get_password_path(site).unlink()
-    write_private(_get_password_path(site), secrets.token_urlsafe(12))
+    create_private_file(_get_password_path(site), secrets.token_urlsafe(12))
     password_file = folder / "given"
     password_file.write_text(_get_password_path(site).read_text())
     os.chown(password_file, account.pw_uid, account.pw_gid)

@@ -8,7 +8,6 @@ stretched key and the ciphertext reveals a wrong passphrase.
 import hashlib
 import hmac
 import json
-import os
 import secrets
 from pathlib import Path
 from typing import Any
@@ -19,7 +18,7 @@ from cryptography.hazmat.primitives.ciphers.modes import CTR
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules.keys import InvalidKeyError, PrivateKey
-from capabilities.rules.atomic_files import PRIVATE, write_atomically
+from capabilities.rules.atomic_files import PRIVATE, create_private_file, write_atomically
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 
@@ -161,15 +160,11 @@ def load_or_create_key(path: Path, passphrase: str, n: int = 0) -> PrivateKey:
     Processes that do so at once get one key.
     """
     if not path.exists():
-        key, temporary = PrivateKey.generate(), path.with_name(f".{path.name}.{secrets.token_hex(8)}")
-        write_keystore(temporary, seal_key(path.stem, key, passphrase, n))
-        try:
-            os.link(temporary, path)
+        key = PrivateKey.generate()
+        text = json.dumps(seal_key(path.stem, key, passphrase, n), indent=2)
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        if create_private_file(path, text):
             return key
-        except FileExistsError:
-            pass  # another process was first, and its key is used
-        finally:
-            temporary.unlink()
     return unseal_key(read_keystore(path), passphrase)
 
 

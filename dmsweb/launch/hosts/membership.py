@@ -5,7 +5,8 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
-from dmsweb.home import Home, write_private
+from capabilities.rules.atomic_files import create_private_file
+from dmsweb.home import Home
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +44,7 @@ def read(home: Home) -> Membership | None:
 
 def write(home: Home, membership: Membership) -> None:
     """Store the membership, unless the home has one. A running supervisor notices it, and starts its elector."""
-    write_private(get_membership_path(home), json.dumps(asdict(membership)))
+    create_private_file(get_membership_path(home), json.dumps(asdict(membership)))
 
 
 def is_host(home: Home) -> bool:

@@ -21,9 +21,9 @@ import psycopg
 from psycopg.conninfo import make_conninfo
 
 from capabilities.key.rules.keys import PrivateKey, PublicKey
+from capabilities.rules.atomic_files import create_private_file
 from capabilities.rules.refusal import Refusal
 from dmsweb.database.address import DatabaseAddress
-from dmsweb.home import write_private
 from dmsweb.launch import site_addresses
 from dmsweb.launch.hosts import membership
 from dmsweb.launch.service import places, release
@@ -151,7 +151,7 @@ def _find_published_release(connection: psycopg.Connection) -> tuple[str, str, s
 def _ensure_signing_key() -> PrivateKey:
     if not SIGNING.exists():
         SIGNING.parent.mkdir(parents=True, exist_ok=True)
-        write_private(SIGNING, PrivateKey.generate().marshal().hex())
+        create_private_file(SIGNING, PrivateKey.generate().marshal().hex())
     return PrivateKey.unmarshal(bytes.fromhex(SIGNING.read_text()))
 
 
