@@ -42,14 +42,14 @@ def trace_deployment(name: str, key: object, model: type[Model] = Deployment) ->
 
 
 def trace_deployment_task[Result, Key](
-    model: type[Model],
+    model: type[Model], *, span: str
 ) -> Callable[[Callable[[Key], Result]], Callable[[Key], Result]]:
-    """Run a task in a deployment's trace. Its argument is the key of a row of `model`, as for `following`."""
+    """Run a task as the span `span` of a deployment's trace. Its argument is the key of a row of `model`."""
 
     def decorate(work: Callable[[Key], Result]) -> Callable[[Key], Result]:
         @wraps(work)
         def inside(key: Key) -> Result:
-            with trace_deployment(work.__name__, key, model):
+            with trace_deployment(span, key, model):
                 return work(key)
 
         return inside

@@ -31,9 +31,9 @@ RUNS: Final = Lane("backups of the site", 1)
 TRIES_MAX: Final = 3
 
 
-@shared_task
+@shared_task(name="dmsweb.backup.tasks.look")
 @run_exclusively
-def look() -> None:
+def sweep_site_backups() -> None:
     """Ask for the backup and the proof that are due, and continue a run whose worker has ended."""
     request_due_backup_runs(timezone.now())
     if list_unfinished_backup_runs().exists():
@@ -43,7 +43,7 @@ def look() -> None:
 @shared_task(name=WORK)
 @RUNS()
 @run_exclusively
-def work() -> None:
+def execute_backup_runs() -> None:
     """Do the runs that wait, one after the other."""
     while run := start_next_backup_run():
         try:

@@ -17,17 +17,17 @@ NOTICES = Lane("notices", NUMBERS.notices_at_once)
 
 @shared_task(name=SWEEP)
 @run_exclusively
-def sweep() -> None:
+def sweep_notices() -> None:
     """Give new notices to their channels, and send a task for each channel that has something due."""
     route_new_notices()
     for key in list_due_channel_ids(timezone.now()):
-        send_once(deliver.name, key, queue=NETWORK_QUEUE)
+        send_once(deliver_notice.name, key, queue=NETWORK_QUEUE)
 
 
 @shared_task(name="workers.notice.tasks.deliver")
 @NOTICES(build_holder_lookup(Channel))
 @run_exclusively
-def deliver(channel_pk: int) -> None:
+def deliver_notice(channel_pk: int) -> None:
     """Try one delivery. The next one queues behind other people's, so a slow receiver keeps no thread for long."""
     if deliver_next_notice(channel_pk, send_to_channel):
-        enqueue_on_commit(deliver.name, channel_pk, queue=NETWORK_QUEUE)
+        enqueue_on_commit(deliver_notice.name, channel_pk, queue=NETWORK_QUEUE)

@@ -9,14 +9,14 @@ from workers.runtime.task_locks import run_exclusively
 
 
 @shared_task(name=benchmark.MEASURE)
-def measure(pk: int) -> None:
+def run_benchmark(pk: int) -> None:
     """Run one requested benchmark."""
     benchmark.measure(pk)
 
 
-@shared_task
+@shared_task(name="workers.tasks.benchmark.sweep")
 @run_exclusively
-def sweep() -> None:
+def run_due_benchmark() -> None:
     """Run a benchmark whose wake-up was lost, or that is due because the hardware has changed."""
     node = local_node()
     due = benchmark.sweep_benchmarks(node, timezone.now())

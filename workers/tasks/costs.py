@@ -22,9 +22,9 @@ from workers.runtime.task_locks import run_exclusively
 from workers.tasks.peers import try_with_peer
 
 
-@shared_task
+@shared_task(name="workers.tasks.costs.look")
 @run_exclusively
-def look() -> None:
+def sweep_costs() -> None:
     """Meter volumes, draw up the statements that are due, watch budgets, and send what other sites lack."""
     for step in (meter_volumes, issue_due_statements, settle_contracts, send_budget_warnings):
         with log_and_suppress("costs:", step.__name__):
@@ -36,14 +36,14 @@ def look() -> None:
 @shared_task(name=DELIVER_TASK)
 @PEER_REQUESTS()
 @run_exclusively
-def tell(did: str) -> None:
+def deliver_cost_documents(did: str) -> None:
     """Send a site the contracts and statements that have changed."""
     for peer in Peer.objects.filter(did=did):
         try_with_peer(peer, deliver_signed_documents)
 
 
-@shared_task
+@shared_task(name="workers.tasks.costs.meters")
 @run_exclusively
-def meters() -> None:
+def check_meters() -> None:
     """Check the meters of what this node runs for other sites."""
     reconcile_meters(local_node(), timezone.now())

@@ -5,9 +5,15 @@ from contextlib import suppress
 from celery import shared_task
 
 from deployments.allocations.services.lifecycle import select_allocation_relations
+from deployments.allocations.services.wakeups import SYNC_TASK
+from deployments.engine.apply import CLEAN_UP_TASK
+from deployments.engine.bidding import PREPARE_NETWORK_TASK
 from deployments.models import Allocation
+from deployments.networks.names import ARRANGE_TASK
+from deployments.volumes.removal import DISK_CLEANUP_TASK
 from node.logger.rules.context import with_log_id
 from node.machines.services.hardware import record_hardware_facts, record_usage_sample
+from node.machines.services.kept_containers import REMOVE_UNWANTED
 from node.machines.services.ledger import IMAGES
 from node.models import Image
 from node.selectors import get_local_node_ids, local_node
@@ -35,8 +41,8 @@ from workers.volumes.services import VOLUME_METER
 NETWORKS = Lane("networks", 8)
 
 
-@shared_task
-def sync(*deployment_ids: str) -> None:
+@shared_task(name=SYNC_TASK)
+def sync_allocations(*deployment_ids: str) -> None:
     """Prepare, start, stop and collect all that is due on this node. These deployments have changed."""
     runner = get_local_runner()
     runner.retry(deployment_ids)
@@ -55,18 +61,18 @@ def take_over() -> None:
             repair(node, get_node_runner(node.pk))
 
 
-@shared_task
+@shared_task(name=ARRANGE_TASK)
 @NETWORKS()
-@with_log_id("deployment")
-def arrange(deployment_id: str) -> None:
+@with_log_id("deployment", span="arrange")
+def sync_deployment_names(deployment_id: str) -> None:
     """Make the names and load balancers of a deployment lead where its rows say."""
     names.try_sync_names(deployment_id)
 
 
-@shared_task
+@shared_task(name=PREPARE_NETWORK_TASK)
 @NETWORKS()
-@with_log_id("deployment")
-def prepare(deployment_id: str, executor: str) -> None:
+@with_log_id("deployment", span="prepare")
+def prepare_deployment(deployment_id: str, executor: str) -> None:
     """Create what the deployment's allocations will share on this node, while other sites commit their parts."""
     with suppress(ExecutorError):  # the first start tries again, and reports the reason
         chosen = get_executors(get_local_node_ids()[1])[executor]
@@ -74,16 +80,16 @@ def prepare(deployment_id: str, executor: str) -> None:
         chosen.prepare_deployment(deployment_id)
 
 
-@shared_task
+@shared_task(name=CLEAN_UP_TASK)
 @NETWORKS()
-def clean_up(*deployment_ids: str) -> None:
+def clean_up_deployments(*deployment_ids: str) -> None:
     """Remove what the allocations of ended deployments shared on this node, such as their networks."""
     reconciliation.clean_up_deployments(get_local_node_ids()[1], deployment_ids)
 
 
-@shared_task
+@shared_task(name=REMOVE_UNWANTED)
 @NETWORKS()
-def remove_unwanted() -> None:
+def remove_unwanted_containers() -> None:
     """Remove the kept containers that nobody can start again, without waiting for the next comparison."""
     node = local_node()
     reconciliation.remove_orphaned_executions(node)
@@ -93,9 +99,9 @@ def remove_unwanted() -> None:
         )  # the request may have waited for these containers
 
 
-@shared_task
+@shared_task(name="workers.tasks.execute.sweep")
 @run_exclusively
-def sweep() -> None:
+def sweep_pending_work() -> None:
     """Start, stop and advance whatever waits on this node, every few seconds."""
     node = local_node()
     if any(state.get("lost_at") for state in (node.executors or {}).values()):
@@ -109,16 +115,16 @@ def sweep() -> None:
         reconciliation.keep_spare_networks(node, wanted=True)
 
 
-@shared_task
+@shared_task(name="workers.tasks.execute.compare")
 @run_exclusively
-def compare() -> None:
+def reconcile_executions() -> None:
     """Compare the rows with the executions of this node, every minute."""
     reconciliation.reconcile_executions(local_node(), get_local_runner())
 
 
-@shared_task
+@shared_task(name=DISK_CLEANUP_TASK)
 @run_exclusively
-def disks() -> None:
+def check_disks() -> None:
     """Measure the volumes, and enforce the disk limits of all allocations on this node."""
     node = local_node()
     with reconciliation.log_and_suppress("measuring volumes on", node.name):
@@ -144,15 +150,15 @@ def disks() -> None:
         evict_for_disk_pressure(node, used)
 
 
-@shared_task
+@shared_task(name="workers.tasks.execute.look")
 @run_exclusively
-def look() -> None:
+def check_executors() -> None:
     """Store which executors can be used, because an engine may have started or stopped."""
     record_executors(local_node())
 
 
-@shared_task
+@shared_task(name="workers.tasks.execute.terminals")
 @run_exclusively
-def terminals() -> None:
+def clean_up_terminals() -> None:
     """End the terminals whose process on this side has died."""
     clean_up_lost_sessions()

@@ -3,6 +3,7 @@
 from celery import shared_task
 
 from deployments.models import VmImage
+from node.machines.services.grants import IMAGES
 from node.models import Image
 from node.selectors import local_node
 from node.wake import format_node_queue
@@ -16,9 +17,9 @@ from workers.runtime.task_locks import run_exclusively
 PULLS = Lane("images", 4)
 
 
-@shared_task
+@shared_task(name=IMAGES)
 @run_exclusively
-def look() -> None:
+def maintain_images() -> None:
     """Record the images on the engine, get those that are asked for or missing, and delete unused ones."""
     node = local_node()
     with reconciliation.log_and_suppress("clearing unused caches on", node.name):
@@ -27,13 +28,13 @@ def look() -> None:
         maintenance.maintain_images(node)
         if not is_on_worker_node():
             for key in VmImage.objects.filter(state=VmImage.State.FETCHING).values_list("pk", flat=True):
-                send_once(download.name, key, queue=format_node_queue(node.pk))
+                send_once(download_vm_image.name, key, queue=format_node_queue(node.pk))
         maintenance.build_helper_images(node)
 
 
 @shared_task(name=maintenance.PULL)
 @PULLS(build_holder_lookup(Image))
-def pull(image_id: int) -> None:
+def pull_image(image_id: int) -> None:
     """Pull a container image that somebody has asked for."""
     node = local_node()
     row = Image.objects.select_related("owner").filter(pk=image_id, state=Image.State.PULLING).first()
@@ -41,9 +42,9 @@ def pull(image_id: int) -> None:
         maintenance.pull_requested_image(node, stock, row)
 
 
-@shared_task
+@shared_task(name="workers.tasks.images.download")
 @PULLS(build_holder_lookup(VmImage))
-def download(image_id: int) -> None:
+def download_vm_image(image_id: int) -> None:
     """Download a disk image that somebody has named."""
     for row in VmImage.objects.filter(pk=image_id, state=VmImage.State.FETCHING):
         vm_downloads.download_vm_image(local_node(), row)

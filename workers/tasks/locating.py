@@ -12,9 +12,9 @@ from workers.probes.geoip import VARIABLE, find_geoip_database, geolocate_addres
 from workers.runtime.task_locks import run_exclusively
 
 
-@shared_task
+@shared_task(name="workers.tasks.locating.locate")
 @run_exclusively
-def locate() -> None:
+def locate_machine() -> None:
     """Look up where this machine is, if enough peers agree on its address, and store the result."""
     record_observed_location(local_node(), look_up_location())
 

@@ -37,9 +37,9 @@ logger = logging.getLogger(__name__)
 GPU_WATCH = GpuWatch()
 
 
-@shared_task
+@shared_task(name="workers.tasks.monitor.sample")
 @run_exclusively
-def sample() -> None:
+def sample_hardware() -> None:
     """Measure the hardware of this worker's machine and its use, and look for faulty GPUs."""
     try:
         node = local_node()
@@ -60,9 +60,9 @@ def expire_commitments() -> None:
         logger.info("%d commits have expired", gone)
 
 
-@shared_task
+@shared_task(name="workers.tasks.monitor.nodes")
 @run_exclusively
-def nodes() -> None:
+def detect_lost_nodes() -> None:
     """Find the nodes that are lost, and advance the deployments that must redeploy because of them."""
     for node in record_lost_nodes(timezone.now()):
         logger.warning("the node %s is lost", node)
@@ -78,9 +78,9 @@ def seal_audit() -> None:
     seal_pending_entries()
 
 
-@shared_task
+@shared_task(name="workers.tasks.monitor.grants")
 @run_exclusively
-def grants() -> None:
+def warn_of_expiring_grants() -> None:
     """Announce on the node's timeline each grant that expires soon, once, and tell the operators."""
     node = local_node()
     for row in claim_expiry_warnings():
@@ -89,9 +89,9 @@ def grants() -> None:
     alarms.notify_expiring_grants(timezone.now())
 
 
-@shared_task
+@shared_task(name="workers.tasks.monitor.certificates")
 @run_exclusively
-def certificates() -> None:
+def warn_of_expiring_certificates() -> None:
     """Tell the operators of a certificate of this site that ends soon."""
     now = timezone.now()
     own = (
@@ -109,18 +109,18 @@ def certificates() -> None:
         )
 
 
-@shared_task
+@shared_task(name="workers.tasks.monitor.news")
 @run_exclusively
-def news() -> None:
+def notify_of_deployment_events() -> None:
     """Tell owners what has happened to their deployments while they did not look."""
     for line in list_events_to_notify(timezone.now()):
         with log_and_suppress("telling of the timeline's line", str(line)):
             notify_of_timeline_event(line)
 
 
-@shared_task
+@shared_task(name="workers.tasks.monitor.troubles")
 @run_exclusively
-def troubles() -> None:
+def notify_of_problems() -> None:
     """Tell operators of lost nodes and sites and of firewalls, and people of limits that are nearly reached."""
     now = timezone.now()
     awaited = notify_of_offline_machines(now)
@@ -134,16 +134,16 @@ def troubles() -> None:
     notify_of_full_store()
 
 
-@shared_task
+@shared_task(name="workers.tasks.monitor.clients")
 @run_exclusively
-def clients() -> None:
+def expire_network_clients() -> None:
     """Take computers out of private networks when their time or the right of their person has ended."""
     disconnect_stale_clients(timezone.now())
 
 
-@shared_task
+@shared_task(name="workers.tasks.monitor.retention")
 @run_exclusively
-def retention() -> None:
+def delete_expired_rows() -> None:
     """Delete the expired rows of every table."""
     apply_retention_rules(timezone.now())
 

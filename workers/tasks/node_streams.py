@@ -7,6 +7,7 @@ from pydantic import TypeAdapter
 
 from workers.runtime.threads import run_in_thread
 from workers.streams import server
+from workers.streams.node import SERVE
 from workers.streams.stream_requests import KINDS, StreamRequest
 
 
@@ -15,8 +16,8 @@ def _get_request_adapter(kind: str) -> TypeAdapter[StreamRequest]:
     return TypeAdapter(KINDS[kind])
 
 
-@shared_task
-def serve(channel: str, kind: str, members: object) -> None:
+@shared_task(name=SERVE)
+def serve_stream(channel: str, kind: str, members: object) -> None:
     """Answer a question in a thread of its own, because a stream may last for hours."""
     run_in_thread(
         "stream",

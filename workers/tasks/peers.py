@@ -35,14 +35,14 @@ def _send_per_peer(peers: Iterable[Peer], task: str) -> None:
 
 @shared_task(name=hello.GREET)
 @run_exclusively
-def greet() -> None:
+def greet_peers() -> None:
     """Say hello to every known site."""
     _send_per_peer(Peer.objects.filter(blocked_at=None).order_by("pk"), hello.GREET_BACK)
 
 
-@shared_task
+@shared_task(name="workers.tasks.peers.announce")
 @run_exclusively
-def announce() -> None:
+def announce_site() -> None:
     """Say hello to all sites by gossip, if this site has a libp2p host."""
     try:
         if is_p2p_host_up() and network.is_announcement_due():
@@ -53,7 +53,7 @@ def announce() -> None:
 
 @shared_task(name=revocations.PUBLISH_TASK)
 @PEER_REQUESTS()
-def tell_revocations(keys: list[str]) -> None:
+def publish_revocations(keys: list[str]) -> None:
     """Send revocations to all sites by gossip, if this site has a libp2p host."""
     try:
         if is_p2p_host_up():
@@ -65,7 +65,7 @@ def tell_revocations(keys: list[str]) -> None:
 @shared_task(name=hello.GREET_BACK)
 @PEER_REQUESTS()
 @run_exclusively
-def greet_back(pk: int) -> None:
+def greet_peer(pk: int) -> None:
     """Say hello to one site, and fetch its new revocations."""
     for peer in Peer.objects.filter(pk=pk, blocked_at=None):
         try_with_peer(peer, hello.greet_peer)
@@ -73,7 +73,7 @@ def greet_back(pk: int) -> None:
 
 @shared_task(name=endings.ANNOUNCE_TASK)
 @PEER_REQUESTS()
-def announce_end(did: str, addresses: list[str]) -> None:
+def announce_agreement_end(did: str, addresses: list[str]) -> None:
     """Tell a site that this one has ended their agreement."""
     try:
         endings.announce_agreement_end(did, addresses)
@@ -83,22 +83,22 @@ def announce_end(did: str, addresses: list[str]) -> None:
 
 @shared_task(name=GOSSIP_TASK)
 @run_exclusively
-def gossip() -> None:
+def exchange_site_records() -> None:
     """Exchange the records of sites with a few of them."""
     run_gossip_round()
 
 
 @shared_task(name=outgoing.DELIVER)
 @run_exclusively
-def deliver() -> None:
+def sweep_outgoing_messages() -> None:
     """Send the messages that wait for other sites."""
-    _send_per_peer(outgoing.list_peers_with_due_messages(timezone.now()), deliver_to.name)
+    _send_per_peer(outgoing.list_peers_with_due_messages(timezone.now()), deliver_outgoing_messages.name)
 
 
-@shared_task
+@shared_task(name="workers.tasks.peers.deliver_to")
 @PEER_REQUESTS()
 @run_exclusively
-def deliver_to(pk: int) -> None:
+def deliver_outgoing_messages(pk: int) -> None:
     """Send the messages that wait for one site."""
     for peer in Peer.objects.filter(pk=pk, blocked_at=None):
         try_with_peer(peer, outgoing.deliver_outgoing)

@@ -6,8 +6,9 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from deployments.formats.bundle import FILES_VOLUME
+from deployments.lending.leftovers import LOG_CLEANUP_TASK
 from deployments.models import ResultsVersion
-from deployments.removal.services import purge_deleted_deployments
+from deployments.removal.services import PURGE_TASK, purge_deleted_deployments
 from deployments.results.checkpoints import KEEP_RESULTS
 from deployments.results.release import FREE_RESULTS_TASK
 from deployments.volumes.removal import CLEAR_UPLOADS_TASK
@@ -32,9 +33,9 @@ from workers.runtime.task_locks import remove_stale_task_locks, run_exclusively
 from workers.volumes.folders import get_volume_folder
 
 
-@shared_task
+@shared_task(name=PURGE_TASK)
 @run_exclusively
-def take_away() -> None:
+def purge_deployments() -> None:
     """Delete the rows and then the files of deleted deployments."""
     if _purge_with_files():
         forget_removed_guest_outputs(local_node())
@@ -70,9 +71,9 @@ def free_results() -> None:
     measure_all_guest_outputs(local_node())
 
 
-@shared_task
+@shared_task(name=LOG_CLEANUP_TASK)
 @run_exclusively
-def kept() -> None:
+def delete_expired_files() -> None:
     """Finish the removal of deleted deployments, remove old logs, results and lock files, and convert old results.
 
     Only the host node deletes rows. Each node finds the files of deleted deployments itself.

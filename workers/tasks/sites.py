@@ -11,6 +11,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.bids.services import rounds
 from deployments.engine import sweeps, unattended
 from deployments.engine.advance import deployment_advance
+from deployments.lending.services import SWEEP_TASK
 from deployments.models import BidRequest, Deployment, Part
 from deployments.monitoring.tracing import trace_deployment_task
 from deployments.moves import offline_jobs
@@ -46,8 +47,8 @@ REPORTS = Lane("reports", NUMBERS.reports_at_once, urgent=True)
 @shared_task(name=rounds.COLLECT)
 @ROUNDS(build_holder_lookup(BidRequest, "deployment__owner_id"))
 @run_exclusively
-@trace_deployment_task(BidRequest)
-def collect(request_id: int) -> None:
+@trace_deployment_task(BidRequest, span="collect")
+def collect_bids(request_id: int) -> None:
     """Ask all sites of a bidding round for bids at once, and close the round when every reachable site has answered."""
     request = rounds.start_round_window(request_id, timezone.now())
     if request is None:
@@ -85,8 +86,8 @@ def send_bids(did: str, ensemble_id: str, nonce: int) -> None:
 
 @shared_task(name=parts.STEP_TASK)
 @PARTS(build_holder_lookup(Part, "site"))
-@trace_deployment_task(Part)
-def step(part_id: int) -> None:
+@trace_deployment_task(Part, span="step")
+def advance_part(part_id: int) -> None:
     """Send the due messages to a part's site until there are no more, or the site does not answer."""
     while part := part_responses.claim_part(part_id, timezone.now()):
         try:
@@ -138,21 +139,21 @@ def _send_next_message(part: Part) -> bool | None:
 @shared_task(name=REPORT_TASK)
 @REPORTS(build_holder_lookup(Deployment, "site"))
 @run_exclusively
-def report(deployment_id: str) -> None:
+def report_job_state(deployment_id: str) -> None:
     """Report the state of a job to its orchestrator, and repeat this while the state has changed meanwhile."""
     while send_job_report(deployment_id):
         pass
 
 
-@shared_task
+@shared_task(name=SWEEP_TASK)
 @run_exclusively
-def sweep() -> None:
+def sweep_remote_work() -> None:
     """Do what a lost wake-up has left undone: open bidding rounds, due messages to parts, and due reports of jobs."""
     now = timezone.now()
     for request_id in rounds.list_uncollected_rounds(now):
-        send_once(collect.name, request_id, queue=NETWORK_QUEUE)
+        send_once(collect_bids.name, request_id, queue=NETWORK_QUEUE)
     for key in parts.list_due_parts(now):
-        send_once(step.name, key, queue=NETWORK_QUEUE)
+        send_once(advance_part.name, key, queue=NETWORK_QUEUE)
     record_returned_sites(now)
     for deployment_id in (
         *sweeps.list_expired_jobs(now),
@@ -168,4 +169,4 @@ def sweep() -> None:
         with log_and_suppress("moving", deployment_id):
             offline_jobs.move_overdue_jobs(deployment_id, nodes, now)
     for job in jobs.list_jobs_due_to_report(now):
-        send_once(report.name, job, queue=NETWORK_QUEUE)
+        send_once(report_job_state.name, job, queue=NETWORK_QUEUE)

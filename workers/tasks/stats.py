@@ -30,23 +30,23 @@ def get_external_watch() -> ExternalContainerWatch:
     return ExternalContainerWatch(local_node())
 
 
-@shared_task
+@shared_task(name="workers.tasks.stats.sample")
 @run_exclusively
-def sample() -> None:
+def sample_allocations() -> None:
     """Sample what this node's allocations use, and keep the machine awake for them."""
     get_sleep_lock().acquire_if_needed()
     get_sampler().sample_allocations()
 
 
-@shared_task
+@shared_task(name="workers.tasks.stats.idle")
 @run_exclusively
-def idle() -> None:
+def evict_idle_gpu_allocations() -> None:
     """Look for allocations that leave their GPUs idle."""
     evict_idle_gpu_attempts(local_node())
 
 
 @shared_task(name="workers.tasks.stats.foreign")
 @run_exclusively
-def external_containers() -> None:
+def record_external_containers() -> None:
     """Record the external containers on this machine's engines."""
     get_external_watch().poll()

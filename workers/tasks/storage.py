@@ -15,7 +15,7 @@ CONVERTING = Lane("results of earlier releases", 2)
 @shared_task(name=TEND)
 @MOVING()
 @run_exclusively
-def tend() -> None:
+def maintain_storage() -> None:
     """Go on with a move, and delete what was dropped."""
     maintenance.maintain_site_storage()
 

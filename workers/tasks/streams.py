@@ -11,6 +11,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.allocations.selectors import load_supply_holder
 from deployments.arrays.task_deployments import wake_array
 from deployments.engine.advance import deployment_advance
+from deployments.exec.ssh_logins import END_REVOKED
 from deployments.models import Allocation
 from deployments.remote.services.received_reports import KEEP_LOG_TASK
 from deployments.results.checkpoints import (
@@ -107,9 +108,9 @@ def _wake_array(allocation_id: str) -> None:
         wake_array(series)
 
 
-@shared_task
+@shared_task(name="workers.tasks.streams.logs")
 @run_exclusively
-def logs() -> None:
+def sweep_remote_outputs() -> None:
     """Store running logs, and the logs and results whose wake-up was lost or that were unavailable at their end."""
     now = timezone.now()
     for key in (*remote_logs.list_pending_remote_logs(now), *remote_logs.list_running_remote_logs()):
@@ -127,9 +128,9 @@ def logs() -> None:
                 send_once(KEEP_RESULTS, key, queue=NETWORK_QUEUE)
 
 
-@shared_task
+@shared_task(name="workers.tasks.streams.results_copies")
 @run_exclusively
-def results_copies() -> None:
+def sweep_results_copies() -> None:
     """Begin or continue the copies of the results of running jobs that are due."""
     for key in list_due_copies():
         send_once(COPY_RESULTS, key, queue=NETWORK_QUEUE)
@@ -151,15 +152,15 @@ def take_snapshot(allocation_id: str) -> None:
     take_requested_snapshot(allocation_id)
 
 
-@shared_task
+@shared_task(name="workers.tasks.streams.sample")
 @run_exclusively
-def sample() -> None:
+def sample_remote_allocations() -> None:
     """Ask other sites what the allocations of this site use there."""
     RemoteSampler().collect_samples()
 
 
-@shared_task
+@shared_task(name=END_REVOKED)
 @run_exclusively
-def ssh_logins() -> None:
+def end_revoked_logins() -> None:
     """Kill what revoked ssh logins have left running."""
     end_revoked_ssh_logins(AllocationTerminals())

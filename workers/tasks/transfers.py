@@ -30,21 +30,21 @@ _tend = run_exclusively(process_owner_datasets)
 
 @shared_task(name=COPY)
 @COPIES(build_holder_lookup(Transfer))
-def copy(transfer_id: int) -> None:
+def copy_volume(transfer_id: int) -> None:
     """Copy a volume until little is left."""
     _work(transfer_id)
 
 
 @shared_task(name=FINISH)
 @LAST_PASSES(build_holder_lookup(Transfer))
-def finish(transfer_id: int) -> None:
+def finish_transfer(transfer_id: int) -> None:
     """Copy the rest of a volume."""
     _work(transfer_id)
 
 
-@shared_task
+@shared_task(name="workers.tasks.transfers.sweep")
 @run_exclusively
-def sweep() -> None:
+def sweep_transfers() -> None:
     """Send the task of each transfer that is due, and of the datasets that need work."""
     discard_orphaned_recoveries()
     for transfer in collect_due_transfers(timezone.now()):
@@ -57,21 +57,21 @@ def sweep() -> None:
 
 @shared_task(name=TEND)
 @COPIES(lambda owner_id: (owner_id,))
-def datasets(owner_id: int) -> None:
+def process_datasets(owner_id: int) -> None:
     """Publish the new versions of one owner's datasets, and delete those that are withdrawn."""
     _tend(owner_id)
 
 
 @shared_task(name=SAVE)
 @SAVES(lambda owner_id: (owner_id,))
-def save(owner_id: int) -> None:
+def back_up_volumes(owner_id: int) -> None:
     """Make the backups of one owner's volumes for which somebody has asked."""
     _save(owner_id)
 
 
-@shared_task
+@shared_task(name="workers.tasks.transfers.backups")
 @run_exclusively
-def backups() -> None:
+def sweep_volume_backups() -> None:
     """Send the task of each backup that a killed worker has left, and free the disk of what backups need no more."""
     requested = VolumeBackup.objects.filter(volume__delete_wanted=False).exclude(asked_at=None)
     for owner_id in set(requested.values_list("volume__owner", flat=True)):

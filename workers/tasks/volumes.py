@@ -27,7 +27,7 @@ WALKS = Lane("volumes", 2)
 
 @shared_task(name=MEASURE)
 @WALKS(build_holder_lookup(Volume))
-def measure(volume_id: int) -> None:
+def measure_volume(volume_id: int) -> None:
     """Measure a volume that is too large for the sweep."""
     for row in Volume.objects.filter(pk=volume_id):
         VOLUME_METER.measure(row)
@@ -35,7 +35,7 @@ def measure(volume_id: int) -> None:
 
 @shared_task(name=REMOVE)
 @WALKS(build_holder_lookup(Volume))
-def remove(volume_id: int) -> None:
+def purge_volume(volume_id: int) -> None:
     """Delete the files of a volume that somebody has deleted."""
     for row in Volume.objects.filter(pk=volume_id, delete_wanted=True):
         purge_deleted_volume(row)
@@ -44,15 +44,15 @@ def remove(volume_id: int) -> None:
 @shared_task(name=COMPARE)
 @PEER_REQUESTS()
 @run_exclusively
-def compare(did: str) -> None:
+def compare_remote_volumes(did: str) -> None:
     """Compare the volumes with one site, after a start, an end, a deletion or its upgrade."""
     for peer in _filter_eligible_peers(Peer.objects.filter(did=did)):
         try_with_peer(peer, _compare)
 
 
-@shared_task
+@shared_task(name="workers.tasks.volumes.known")
 @run_exclusively
-def known() -> None:
+def sweep_known_remote_volumes() -> None:
     """Compare the volumes with the sites that are known to have some, or that run something."""
     running = Part.objects.filter(state=Part.State.ALLOCATED).values("site")
     _send_comparisons(
@@ -60,9 +60,9 @@ def known() -> None:
     )
 
 
-@shared_task
+@shared_task(name="workers.tasks.volumes.search")
 @run_exclusively
-def search() -> None:
+def discover_remote_volumes() -> None:
     """Ask the other sites that have ever bid: this one may have been restored from a backup, or upgraded."""
     sites = Peer.objects.filter(did__in=Node.known.values("site"))
     _send_comparisons(sites.exclude(did__in=Volume.objects.values("node__site")))

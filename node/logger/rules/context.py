@@ -39,14 +39,20 @@ def bind_log_ids(**ids: str) -> Iterator[None]:
         _bound.reset(token)
 
 
-def with_log_id[**P, R](name: str) -> Callable[[Callable[P, R]], Callable[P, R]]:
-    """Bind a function's first argument, a key, under `name` while it runs, and continue the trace of that thing."""
+def with_log_id[**P, R](name: str, *, span: str = "") -> Callable[[Callable[P, R]], Callable[P, R]]:
+    """Bind a function's first argument, a key, under `name` while it runs, and continue the trace of that thing.
+
+    The span has the name of the function, unless `span` is given.
+    """
 
     def decorate(function: Callable[P, R]) -> Callable[P, R]:
         @wraps(function)
         def wrapper(*args: P.args, **kwargs: P.kwargs) -> R:
             key, follow = str(args[0]) if args else "", FOLLOWERS.get(name)
-            with bind_log_ids(**{name: key}), follow(function.__name__, key) if follow else nullcontext():
+            with (
+                bind_log_ids(**{name: key}),
+                follow(span or function.__name__, key) if follow else nullcontext(),
+            ):
                 return function(*args, **kwargs)
 
         return wrapper

@@ -243,13 +243,13 @@ def collect_bids(deployment: Deployment) -> BidRequest:
     with pytest.MonkeyPatch.context() as patch:
         # A machine that stands still for a while must not end the round before the played site has answered.
         patch.setattr(rounds, "NUMBERS", replace(NUMBERS, bid_window_s=60.0))
-        sites.collect(request.pk)
+        sites.collect_bids(request.pk)
     return request
 
 
 def step_parts(deployment: Deployment) -> None:
     for part in Part.objects.filter(deployment=deployment).order_by("pk"):
-        sites.step(part.pk)
+        sites.advance_part(part.pk)
 
 
 def deliver_report(there: FakeProvider, deployment: Deployment, report: dict[str, Any] | None = None) -> str:

@@ -55,9 +55,9 @@ def test_round_whose_collector_died_is_resumed_by_the_next(
     deployment_advance(deployment.pk)
     assert again(deployment).status == states.PREPARING
     sent.clear()
-    sites.sweep()
-    assert sent == [(sites.collect.name, BidRequest.objects.get().pk)]
-    sites.collect(sent[0][1])
+    sites.sweep_remote_work()
+    assert sent == [(sites.collect_bids.name, BidRequest.objects.get().pk)]
+    sites.collect_bids(sent[0][1])
     assert (again(deployment).status, deployment.attempt) == (states.COMMITTING, 1)
 
 
@@ -100,7 +100,7 @@ def test_a_site_whose_bid_could_not_be_stored_is_asked_again(here, there, monkey
     deployment = submit_deployment(here)
     with monkeypatch.context() as patched:
         patched.setattr(rounds, "record_site_bids", locked)
-        sites.collect(BidRequest.objects.get().pk)
+        sites.collect_bids(BidRequest.objects.get().pk)
     assert again(deployment).status == states.PREPARING
     deployment_advance(deployment.pk)
     assert rounds.list_previously_late_sites(BidRequest.objects.latest("pk")) == [there.other.did]
@@ -109,7 +109,7 @@ def test_a_site_whose_bid_could_not_be_stored_is_asked_again(here, there, monkey
 def test_round_of_a_cancelled_deployment_asks_no_site(here: LocalSite, there: FakeProvider) -> None:
     submit_deployment(here)
     Deployment.objects.update(desired="stop")
-    sites.collect(BidRequest.objects.get().pk)
+    sites.collect_bids(BidRequest.objects.get().pk)
     assert (there.told, BidRequest.objects.get().closed_at is None) == ([], False)
 
 

@@ -150,11 +150,11 @@ def test_one_notice_lists_all_offline_work_and_one_announces_the_return(
     for name in ("notebook", "training"):
         start_remote_deployment(here, there, metadata={"name": name})
     switch_off(machine, there, 600)
-    monitor.troubles()
-    monitor.troubles()
+    monitor.notify_of_problems()
+    monitor.notify_of_problems()
     switch_on(there)
-    monitor.troubles()
-    monitor.troubles()
+    monitor.notify_of_problems()
+    monitor.notify_of_problems()
     offline, back = Notice.objects.filter(to=here.root).order_by("pk")
     assert "notebook, training" in offline.text and back.kind == "back_online"
 

@@ -164,7 +164,7 @@ def test_unreachable_site_does_not_delay_the_bidding_round(
     submit_deployment(here)
     request = BidRequest.objects.get()
     Peer.objects.update(last_error_at=timezone.now(), last_error="no connection")
-    sites.collect(request.pk)
+    sites.collect_bids(request.pk)
     assert there.told[0] == "request"
     assert allowed_s[0] <= NUMBERS.bid_unreachable_s
 

@@ -71,7 +71,7 @@ def test_end_of_a_pause_starts_the_sweep_at_once(node, monkeypatch):
     sent = []
     monkeypatch.setattr(lending, "enqueue_on_commit", lambda task, queue: sent.append((task, queue)))
     resume_lending(node.identity, timezone.now())
-    assert sent == [(sites.sweep.name, "network")]
+    assert sent == [(sites.sweep_remote_work.name, "network")]
 
 
 def test_evicted_job_is_resumed_with_its_results_when_the_owner_has_finished(node, guest, other):

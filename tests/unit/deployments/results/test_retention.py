@@ -192,7 +192,7 @@ def test_delete_asks_first_about_unfetched_results_and_frees_them(scene):
     mark_fetched()
     invoke(**request, payload={"ID": scene.key}, node=scene.node, impact=Impact(ask_first=True))
     store = ResultsStore.for_job(version.allocation)
-    removal_tasks.take_away()
+    removal_tasks.purge_deployments()
     assert (store.list_bundle_digests(), store.size) == ([], 0)
 
 

@@ -57,7 +57,7 @@ from tests.support.deployments.updates import (
     run_until_settled,
     run_worker_step,
 )
-from workers.tasks.orchestrate import demand
+from workers.tasks.orchestrate import scale_on_demand_deployments
 
 __all__ = ["check_predicted_facts", "site", "unmeasured"]
 pytestmark = [pytest.mark.ci, pytest.mark.django_db]
@@ -362,7 +362,7 @@ def test_usage_reports_the_hours_saved_by_sleep(site):
 def test_periodic_sweeps_make_no_extra_queries_for_sleeping_deployments(site):
     def queries():
         with CaptureQueriesContext(connection) as asked:
-            demand()
+            scale_on_demand_deployments()
             assert list_advanceable_deployments(site.node, timezone.now()) == []
         return len(asked)
 

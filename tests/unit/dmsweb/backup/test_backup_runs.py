@@ -87,7 +87,7 @@ def test_a_run_that_kills_its_worker_is_given_up_but_restarts_do_not_count(row):
     for _ in range(5):
         requeue_backup_run(start_next_backup_run())
     assert [start_next_backup_run().tries for _ in range(3)] == [1, 2, 3]
-    tasks.work()
+    tasks.execute_backup_runs()
     run.refresh_from_db()
     assert run.state == "failed" and "killed 3 times" in run.faults
 

@@ -83,7 +83,7 @@ def test_context_grants_are_listed_and_renewed_but_give_no_access_to_this_site(d
     assert list_held_tokens(FRIEND) == ()
     rows = [old(row) for row in Token.objects.filter(subject=FRIEND).order_by("pk")]
     assert [row.context for row in rows] == ["org", "me", "dms"]
-    monitor.grants()
+    monitor.warn_of_expiring_grants()
     told = " ".join(NodeEvent.objects.filter(kind="grant").values_list("text", flat=True))
     for row in rows:
         assert f"./dms people cap renew {row.pk}" in told

@@ -12,7 +12,7 @@ from node.peers.services import endings
 from tests.support.node.fake_site import FakeSite, make_reachable
 from tests.support.node.invitations import accept_invitation, create_invitation, invoke
 from tests.support.node.messaging import LocalSite, Sender, parse_reply
-from workers.tasks.peers import announce_end
+from workers.tasks.peers import announce_agreement_end
 
 pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
@@ -35,12 +35,14 @@ def test_other_site_is_told_unless_there_is_a_new_agreement(here: LocalSite) -> 
     site = admit_site(here, "lab")
     with patch("node.wake.enqueue_now") as enqueue:
         invoke(here.root, "/dms/node/peers/end", DID=site.did)
-    [arguments] = [call.args[1:] for call in enqueue.call_args_list if call.args[0] == announce_end.name]
+    [arguments] = [
+        call.args[1:] for call in enqueue.call_args_list if call.args[0] == announce_agreement_end.name
+    ]
     with make_reachable(site):
         site.answer = lambda envelope: {}
-        announce_end(*arguments)
+        announce_agreement_end(*arguments)
         accept_invitation(here, create_invitation(here), site)
-        announce_end(*arguments)
+        announce_agreement_end(*arguments)
     assert [envelope.behavior for envelope in site.seen].count(endings.ENDED) == 1
 
 

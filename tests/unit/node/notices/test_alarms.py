@@ -79,10 +79,10 @@ def test_silent_site_is_reported_lost_only_if_this_site_depends_on_it(
         peer = Peer.objects.get()
         for returned in ([], [f"{peer} is back"]):
             there.other.failures = []
-            peers.greet_back(peer.pk)
-            monitor.troubles()
+            peers.greet_peer(peer.pk)
+            monitor.notify_of_problems()
             there.other.failures = [Unreachable("connect", "nobody listens")] * 99
-            peers.greet_back(peer.pk)
+            peers.greet_peer(peer.pk)
             for _ in range(2):
                 later = timezone.now() + timedelta(minutes=silent_min)
                 alarms.notify_lost_sites(later, with_lost_work=[peer.did] * has_work)
@@ -96,7 +96,7 @@ def test_disk_usage_hovering_around_the_threshold_sends_one_notice(
     for percent in (84, 85, 83, 90, 79, 86):
         probe = FixedProbe(make_usage(disk_used_bytes=percent * GIB, disk_free_bytes=(100 - percent) * GIB))
         monkeypatch.setattr(OUTSIDE, "probe", probe)
-        monitor.sample()
+        monitor.sample_hardware()
         found += told(here)
     assert found == ["The disk of here is 85 % full", "The disk of here is 86 % full"]
     assert compute_disk_used_percent(0, 0) == 0
@@ -108,12 +108,12 @@ def test_failing_firewall_notifies_unless_the_failure_is_accepted(here: LocalSit
         record_firewall_verification(
             here.node, FirewallVerification(holds, "" if holds else "a guest has reached the host")
         )
-        monitor.troubles()
+        monitor.notify_of_problems()
         found.append(len(told(here)))
     assert found == [0, 1, 0, 0, 1, 0]
     set_firewall_waiver(here.node, accepted=True, by=here.root)
     record_firewall_verification(here.node, FirewallVerification(False, "a guest has reached the host"))
-    monitor.troubles()
+    monitor.notify_of_problems()
     assert told(here) == []
 
 
@@ -138,8 +138,8 @@ def test_expiring_certificate_at_the_public_url_notifies_once(
     for age, expected in ((timedelta(hours=1), 0), (timedelta(days=80), 1)):
         with run_tls_proxy(tmp_path, age=age) as proxy:
             settings.DMS_PUBLIC_URL = f"https://127.0.0.1:{proxy.port}"
-            monitor.certificates()
-            monitor.certificates()
+            monitor.warn_of_expiring_certificates()
+            monitor.warn_of_expiring_certificates()
         assert len(told(here)) == expected
     assert Notice.objects.get().title.startswith(f"The certificate of {settings.DMS_PUBLIC_URL} ends on ")
     assert certificates.fetch_certificate_validity(settings.DMS_PUBLIC_URL) is None
@@ -162,10 +162,10 @@ def test_expiring_grant_notifies_once(here: LocalSite) -> None:
 
 def test_expiring_grant_from_another_site_notifies_before_it_ends(here: LocalSite) -> None:
     register_provider(here, FakeProvider())
-    monitor.grants()
+    monitor.warn_of_expiring_grants()
     assert told(here) == []
     Anchor.objects.update(created_at=timezone.now() - timedelta(days=300))
-    monitor.grants()
-    monitor.grants()
+    monitor.warn_of_expiring_grants()
+    monitor.warn_of_expiring_grants()
     (title,) = told(here)
     assert title.startswith(f"The grant of {Peer.objects.get()} to this site ends on ")

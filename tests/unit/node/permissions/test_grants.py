@@ -64,7 +64,7 @@ def test_expiring_grant_is_reported_once_and_can_be_renewed(here: LocalSite) -> 
     granted(here, 100, 10, "/public")
     assert [row.pk for row in grants.list_expiring_grants(timezone.now())] == [old.pk]
     for _ in range(2):
-        monitor.grants()
+        monitor.warn_of_expiring_grants()
     (event,) = NodeEvent.objects.filter(kind="grant")
     assert f"./dms people cap renew {old.pk}" in event.text
     made = invocation.invoke(

@@ -18,7 +18,7 @@ from node.profile.services import describe_location_source, find_node_coordinate
 from tests.support.mmdb import write_database
 from tests.support.node.messaging import create_local_site
 from workers.probes import geoip
-from workers.tasks.locating import locate
+from workers.tasks.locating import locate_machine
 
 RECORDS: dict[str, Any] = {
     "9.9.9.0/24": {
@@ -90,7 +90,7 @@ def here(monkeypatch):
 
 def located(monkeypatch, address: str, count: int) -> Node:
     monkeypatch.setattr(OUTSIDE, "network", Seen(address, count))
-    locate()
+    locate_machine()
     return Node.objects.get()
 
 

@@ -96,7 +96,7 @@ def test_interrupted_request_to_a_site_stays_due_without_counting_a_try(
         part = Part.objects.create(
             deployment=deployment, site=peer.did, epoch=1, generation=1, state="reverting"
         )
-        sites.step(part.pk)
+        sites.advance_part(part.pk)
     part.refresh_from_db()
     assert (part.tries, part.trouble, list(list_due_parts(timezone.now()))) == (0, "", [part.pk])
     assert Peer.objects.get().state == peer.state
@@ -130,7 +130,7 @@ def test_interrupted_bidding_round_stays_open_and_blames_no_site() -> None:
             request={"Request": [{"V1": {"NodeID": "here"}}]},
             asked=[site_at(address).did],
         )
-        sites.collect(request.pk)
+        sites.collect_bids(request.pk)
     request.refresh_from_db()
     soon = request.created_at + timedelta(seconds=NUMBERS.sites_sweep_s)
     assert (list(list_uncollected_rounds(soon)), request.unanswered) == ([request.pk], {})

@@ -25,7 +25,7 @@ def test_job_owner_can_read_logs_of_a_long_running_job(orchestrator: FakeSite) -
         Token.objects.update(expires_at=timezone.now())
         assert not authorize(ensure_peer_identity(orchestrator.did), path).allowed
         Job.objects.update(next_at=timezone.now() - timedelta(seconds=1))
-        sites.report(ID)
+        sites.report_job_state(ID)
         assert authorize(ensure_peer_identity(orchestrator.did), path).allowed
 
 
@@ -36,6 +36,6 @@ def test_malformed_reply_confirms_the_job_without_changing_its_lease(
     orchestrator.answer = lambda envelope: odd
     before = timezone.now()
     Job.objects.update(next_at=before, lease_s=20)
-    sites.report(ID)
+    sites.report_job_state(ID)
     job = Job.objects.get()
     assert (job.lease_s, job.confirmed_at > before, job.deployment.stopping) == (20, True, False)

@@ -39,11 +39,11 @@ def test_no_periodic_task_runs_twice_at_once() -> None:
 
 @pytest.mark.django_db
 def test_usage_is_sampled_only_once_the_local_node_exists() -> None:
-    monitor.sample()
+    monitor.sample_hardware()
     assert not UsageSample.objects.exists()
     node = make_node()
-    monitor.sample()
-    monitor.sample()
+    monitor.sample_hardware()
+    monitor.sample_hardware()
     assert UsageSample.objects.filter(node=node).count() == 2
     assert Node.objects.get().hostname == "box"
 
@@ -68,7 +68,7 @@ def test_old_usage_samples_are_deleted() -> None:
     node = make_node()
     long_ago = timezone.now() - timedelta(days=400)
     UsageSample.objects.create(node=node, at=long_ago, cpu_percent=1, ram_used_bytes=1, disk_used_bytes=1)
-    monitor.retention()
+    monitor.delete_expired_rows()
     assert not UsageSample.objects.exists()
 
 
