@@ -1,6 +1,6 @@
 """Add schedules and their runs."""
 
-import deployments.models.queue
+import deployments.models.schedules
 import django.db.models.deletion
 import django.utils.timezone
 from django.db import migrations, models
@@ -19,7 +19,7 @@ class Migration(migrations.Migration):
                 (
                     "id",
                     models.CharField(
-                        default=deployments.models.queue.schedule_id,
+                        default=deployments.models.schedules.schedule_id,
                         editable=False,
                         max_length=16,
                         primary_key=True,

@@ -2,8 +2,8 @@
 
 import capabilities.choice_field
 import datetime
-import deployments.models.clients
-import deployments.models.queue
+import deployments.models.networks
+import deployments.models.schedules
 import deployments.rules.sharing
 import django.db.models.deletion
 import django.utils.timezone
@@ -591,7 +591,7 @@ class Migration(migrations.Migration):
                     'created_at': models.DateTimeField(default=django.utils.timezone.now, editable=False, help_text='When the schedule was created.'),
                     'deadline_s': models.FloatField(blank=True, help_text='The time in seconds within which a run must start.', null=True, verbose_name='start deadline'),
                     'ensemble': models.JSONField(blank=True, default=dict, help_text='The parsed ensemble (format V1) that each run deploys.'),
-                    'id': models.CharField(default=deployments.models.queue.schedule_id, editable=False, help_text='The random ID of the schedule.', max_length=16, primary_key=True, serialize=False, verbose_name='ID'),
+                    'id': models.CharField(default=deployments.models.schedules.schedule_id, editable=False, help_text='The random ID of the schedule.', max_length=16, primary_key=True, serialize=False, verbose_name='ID'),
                     'if_missed': models.CharField(choices=[('once', 'Once'), ('skip', 'Skip'), ('all', 'All')], default='once', help_text='The policy for runs that were due while the site was down.', max_length=8),
                     'if_running': models.CharField(choices=[('skip', 'Skip'), ('queue', 'Queue'), ('replace', 'Replace')], default='skip', help_text='The policy for a run that is due while the previous run has not ended.', max_length=8),
                     'machines': models.CharField(choices=[('any', 'Any'), ('accepted', 'Accepted'), ('own', 'Own')], default='any', help_text="Whose machines the runs may use: any site's (any), this site's and accepted sites' (accepted), or only this site's (own).", max_length=8, verbose_name='allowed machines'),
@@ -690,7 +690,7 @@ class Migration(migrations.Migration):
                     'created_at': models.DateTimeField(default=django.utils.timezone.now, editable=False, help_text='When the computer was connected.'),
                     'deployment': models.ForeignKey(help_text='The deployment to whose private network the computer is connected.', on_delete=django.db.models.deletion.CASCADE, related_name='clients', to='deployments.deployment'),
                     'expires_at': models.DateTimeField(blank=True, help_text="When the computer's access ends. Empty: no time limit.", null=True),
-                    'id': models.CharField(default=deployments.models.clients.new_key, editable=False, help_text='The random ID of the connected computer.', max_length=12, primary_key=True, serialize=False, verbose_name='ID'),
+                    'id': models.CharField(default=deployments.models.networks.new_key, editable=False, help_text='The random ID of the connected computer.', max_length=12, primary_key=True, serialize=False, verbose_name='ID'),
                     'identity': models.ForeignKey(help_text='The person who connected the computer.', on_delete=django.db.models.deletion.CASCADE, related_name='subnet_clients', to='capabilities.identity', verbose_name='person'),
                     'name': models.CharField(blank=True, help_text='A name that tells people which computer this is.', max_length=64),
                     'public_key': models.CharField(editable=False, help_text="The computer's WireGuard public key.", max_length=44),

@@ -1,5 +1,6 @@
-"""The models of this app, in one module per topic. All other code imports them from here."""
+"""The models of this app, in one module per feature. All other code imports them from here."""
 
+from deployments.models.addresses import Access, ServiceToken, Visit, WebAddress
 from deployments.models.allocation import (
     PAUSED_INSTANCE,
     RESTARTING,
@@ -10,13 +11,13 @@ from deployments.models.allocation import (
     AllocationSample,
     AllocationTombstone,
 )
-from deployments.models.array import Array, ArrayTask
+from deployments.models.arrays import Array, ArrayTask
+from deployments.models.backups import VolumeBackup
 from deployments.models.bids import Bid, BidRequest
-from deployments.models.chain import Wait
-from deployments.models.clients import SubnetClient
-from deployments.models.consent import AcceptedSite, LendingPause, OwnMachinesRule
-from deployments.models.cost import Budget, Charge, Contract, PriceLimit, Statement
-from deployments.models.dataset import Dataset, DatasetCopy, DatasetVersion
+from deployments.models.chains import Wait
+from deployments.models.consent import AcceptedSite, OwnMachinesRule
+from deployments.models.costs import Budget, Charge, Contract, PriceLimit, Statement
+from deployments.models.datasets import Dataset, DatasetCopy, DatasetVersion
 from deployments.models.deployment import (
     ARRAY_SERIES_PREFIX,
     ASLEEP,
@@ -31,20 +32,22 @@ from deployments.models.deployment import (
     DeploymentEvent,
 )
 from deployments.models.exec import ExecSession, SshLogin
-from deployments.models.metrics_summary import MetricsSummary
-from deployments.models.open import Access, ServiceToken, Visit, WebAddress
-from deployments.models.queue import QueueGroup, Schedule, ScheduleRun
-from deployments.models.quota import Quota
+from deployments.models.hooks import Hook, HookCall
+from deployments.models.lending import LendingPause
+from deployments.models.networks import Router, Subnet, SubnetClient
+from deployments.models.queue import QueueGroup
+from deployments.models.quotas import Quota
 from deployments.models.remote import Job, Part
-from deployments.models.results_version import ResultsVersion
-from deployments.models.secret import AllocationSecrets, Secret
+from deployments.models.results import MetricsSummary, ResultsVersion
+from deployments.models.schedules import Schedule, ScheduleRun
+from deployments.models.secrets import AllocationSecrets, Secret
 from deployments.models.sharing import Sharing
-from deployments.models.shell import JobShell
-from deployments.models.subnet import Router, Subnet
-from deployments.models.transfer import Transfer, VolumeBackup
+from deployments.models.shells import JobShell
+from deployments.models.transfers import Transfer
+from deployments.models.updates import Update
 from deployments.models.usage import Sleep, TrafficHour, UsageHour
-from deployments.models.version import Hook, HookCall, Update, Version
-from deployments.models.vm import VmImage
+from deployments.models.versions import Version
+from deployments.models.vms import VmImage
 
 __all__ = [
     "ASLEEP",

@@ -14,7 +14,8 @@ from capabilities.statement_columns import StatedEvent, StatedReason, load_reaso
 from deployments.models.allocation import (
     Allocation,
 )
-from deployments.models.version import Update, Version
+from deployments.models.updates import Update
+from deployments.models.versions import Version
 from deployments.rules import states
 from deployments.rules.events import News
 from deployments.rules.limit_hints import Series
