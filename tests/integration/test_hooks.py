@@ -13,9 +13,9 @@ from deployments.services.stop import request_deployment_stop
 from deployments.statements.requests import StopRequested
 from node.workers.stopping import Interrupted
 from tests.support.executors.stepped_site import SteppedSite, get_allocation, make_container, site
+from tests.support.runner import make_start_action
 from workers.docker.hooks import hook_runner
 from workers.logs.source import AllocationLogs
-from workers.runner.job import InstanceWork
 from workers.runner.request import build_execution_request
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -94,7 +94,9 @@ def die_in_hook(site: SteppedSite, app: Allocation) -> None:
     with pytest.raises(Interrupted):
         site.docker.start(
             replace(
-                build_execution_request(InstanceWork(app)), cancelled=cancelled, progress=lambda text: None
+                build_execution_request(make_start_action(app)),
+                cancelled=cancelled,
+                progress=lambda text: None,
             )
         )
 

@@ -8,7 +8,7 @@ from deployments.allocations.rules.assignments import DesiredAction, PreparedRep
 from deployments.allocations.services.assignments import list_node_assignments
 from deployments.allocations.services.reports import store_instance_reports
 from deployments.models import Allocation
-from workers.runner.job import build_attempt_fields
+from workers.runner.action import build_attempt_fields
 
 
 def report_started(row: Allocation, *, priv_addr: str, started_at: datetime | None, **more) -> bool:

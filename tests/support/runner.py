@@ -4,8 +4,12 @@ from collections.abc import Callable
 
 from deployments.allocations.rules.assignments import Assignment, DesiredAction
 from deployments.models import Allocation
+from deployments.rules.progress import NO_PROGRESS, Progress
 from node.models import Node
 from workers.runner import reconciliation
+from workers.runner.action import RunningAction
+from workers.runner.reconcile import ActionKind, NodeAction
+from workers.runner.start_actions import start_instance
 from workers.runner.sync import NodeRunner
 
 
@@ -34,6 +38,21 @@ def _once(node_id, chosen: Callable[[Assignment], bool]) -> InlineRunner:
         )
 
     return InlineRunner(node_id, first)
+
+
+def make_start_action(allocation: Allocation, progress: Progress = NO_PROGRESS) -> RunningAction:
+    """Return a start that has not begun, and that no runner knows."""
+    assignment = Assignment(
+        key=allocation.pk,
+        deployment_id=allocation.deployment_id,
+        execution_id=allocation.execution_id,
+        wish=DesiredAction.START,
+        due_at=None,
+    )
+    planned = NodeAction(ActionKind.START, assignment)
+    return RunningAction(
+        planned, start_instance, allocation, progress=progress, wake_runner=lambda: None, request_id=""
+    )
 
 
 def start_allocation(key: str) -> None:

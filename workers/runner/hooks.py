@@ -11,15 +11,15 @@ from deployments.services.timeline import record_node_notice
 from deployments.statements.service_notices import PreStopHooksFailed, PreStopHooksNotAllowed
 from node.allowances.services import load_allowance_names
 from workers.executors.base import Runtime
-from workers.runner.job import InstanceWork
+from workers.runner.action import RunningAction
 
 
-def run_pre_stop_hooks(job: InstanceWork, executor: Runtime, grace_s: float) -> None:
+def run_pre_stop_hooks(action: RunningAction, executor: Runtime, grace_s: float) -> None:
     """Run a running instance's hooks, and record a failure on the timeline.
 
     The hooks share the grace period, but get at least `PRE_STOP_MIN_S`. They are cancelled when the lease ends.
     """
-    allocation = job.allocation
+    allocation = action.allocation
     spec = allocation.parsed_spec
     hooks = spec.workload.hooks_before_stop if spec.abilities.runs_hooks else []
     if not hooks or allocation.status != Allocation.Status.RUNNING:
@@ -30,7 +30,7 @@ def run_pre_stop_hooks(job: InstanceWork, executor: Runtime, grace_s: float) -> 
     if needs_privilege and "privileged" not in load_allowance_names(allocation.node, allocation.owner):
         record_node_notice(allocation, PreStopHooksNotAllowed(allocation.attempt))
         return
-    job.report_progress("runs its pre_stop hooks")
+    action.report_progress("runs its pre_stop hooks")
     failure = executor.run_pre_stop_hooks(
         allocation.execution_id,
         hooks,

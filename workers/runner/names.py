@@ -26,7 +26,7 @@ from workers.executors.base import ExecutorError
 from workers.executors.registry import get_executors
 from workers.firewall.egress import apply_deployment_egress
 from workers.networks import membership_sync
-from workers.runner.job import InstanceWork
+from workers.runner.action import RunningAction
 from workers.runner.request import get_allocation_executor
 
 logger = logging.getLogger(__name__)
@@ -81,12 +81,12 @@ class _DrainCutShortError(Exception):
     """The instance's `drain_period` was revoked during the drain."""
 
 
-def drain_connections(job: InstanceWork) -> bool:
+def drain_connections(action: RunningAction) -> bool:
     """Route new connections away from an instance that is about to stop, and wait for the open ones.
 
     Return False without draining if it has neither a running substitute nor a drain period.
     """
-    allocation = job.allocation
+    allocation = action.allocation
     started_at = time.monotonic()
     drain_period_s = resolve_drain_period_s(allocation)
     if not (drain_period_s or has_running_substitute(allocation)):
@@ -105,7 +105,7 @@ def drain_connections(job: InstanceWork) -> bool:
 
     def on_wait() -> None:
         nonlocal checked_at
-        job.report_progress("finishing its connections" if time.monotonic() - started_at > 1 else "")
+        action.report_progress("finishing its connections" if time.monotonic() - started_at > 1 else "")
         if drain_period_s and time.monotonic() - checked_at > NUMBERS.sweep_pending_s:
             checked_at = time.monotonic()
             if not resolve_drain_period_s(allocation):
@@ -117,5 +117,5 @@ def drain_connections(job: InstanceWork) -> bool:
             get_allocation_executor(allocation).drain(allocation.execution_id, timeout_s, quiet_s, on_wait)
     except ExecutorError as error:
         logger.warning("draining %s: %s; it is stopped all the same", allocation.pk, error.detail)
-    job.progress = NO_PROGRESS
+    action.progress = NO_PROGRESS
     return True

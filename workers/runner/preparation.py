@@ -11,20 +11,20 @@ from deployments.rules.versions import ONE_WRITER
 from workers.executors.order import ExecutionRequest
 from workers.images.maintenance import run_reclaiming_disk
 from workers.logs.source import AttemptLog, store_attempt_log
-from workers.runner.job import InstanceWork, build_attempt_fields
+from workers.runner.action import RunningAction, build_attempt_fields
 from workers.runner.request import build_execution_request, get_allocation_executor
 from workers.secrets.delivery import attach_secrets
 from workers.uploads.inputs import attach_input_files
 
 
-def prepare_attempt(job: InstanceWork) -> PreparedReport:
+def prepare_attempt(action: RunningAction) -> PreparedReport:
     """Fetch the files, secrets and image of an upcoming attempt, and check that it can start.
 
     Idempotent, and touches neither volumes nor ports. Raise ExecutorError on failure, and SecretsUnavailableError if
     the secrets cannot be fetched yet.
     """
-    attempt = job.allocation
-    request = build_execution_request(job, make_folders=False)
+    attempt = action.allocation
+    request = build_execution_request(action, make_folders=False)
     request = attach_input_files(request, attempt)
     request = attach_secrets(request, attempt)
     run_reclaiming_disk(attempt.node, partial(get_allocation_executor(attempt).prepare, request))

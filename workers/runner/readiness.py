@@ -15,14 +15,14 @@ from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from workers.executors.base import ExecutionState, ExecutorError, Networking
 from workers.executors.registry import get_executors
-from workers.runner.job import InstanceWork
+from workers.runner.action import RunningAction
 from workers.runner.names import sync_names
 
 
-def record_ready_instances(job: InstanceWork) -> None:
+def record_ready_instances(action: RunningAction) -> None:
     """Mark the deployment's ready instances as up. Unlike other actions, this writes rows and yields no report."""
-    deployment = job.allocation.deployment
-    node = job.allocation.node
+    deployment = action.allocation.deployment
+    node = action.allocation.node
     now = timezone.now()
     ready = []
     awaits_port = False
@@ -34,7 +34,7 @@ def record_ready_instances(job: InstanceWork) -> None:
                 executor is None
                 or executor.inspect(instance.execution_id).state is not ExecutionState.RUNNING
             ):
-                job.ended.append(instance.execution_id)
+                action.ended.append(instance.execution_id)
             elif port := _find_awaited_port(instance, executor, now):
                 record_not_up_reason(instance, f"waits until it opens {port}")
                 awaits_port = True
@@ -58,11 +58,11 @@ def record_ready_instances(job: InstanceWork) -> None:
     ):
         # The engine has nothing to do for a running deployment without a problem or an update.
         stable = Deployment.objects.filter(pk=deployment.pk, status=states.RUNNING, reason="", update=None)
-        job.needs_advance = not stable.exists()
+        action.needs_advance = not stable.exists()
     if executor_failed and not awaits_port:
-        job.pause_s = NUMBERS.sweep_idle_s
+        action.pause_s = NUMBERS.sweep_idle_s
     else:
-        job.pause_s = NUMBERS.allocation_port_look_s
+        action.pause_s = NUMBERS.allocation_port_look_s
 
 
 def _find_awaited_port(instance: Allocation, executor: Networking, now: datetime) -> str:

@@ -29,7 +29,7 @@ from workers.executors.order import ExecutionRequest, WorkOrder
 from workers.executors.registry import get_executors
 from workers.firewall.watch import require_verified_firewall
 from workers.images.maintenance import describe_image_space_problem
-from workers.runner.job import InstanceWork
+from workers.runner.action import RunningAction
 from workers.runner.proxies import get_proxy_grant
 from workers.volumes.disk_pools import measure_real_disk
 from workers.volumes.folders import get_owner_folder, prepare_volume_mounts
@@ -53,9 +53,9 @@ def get_allocation_executor(allocation: Allocation) -> Executor:
     return executor
 
 
-def build_execution_request(job: InstanceWork, *, make_folders: bool = True) -> ExecutionRequest:
+def build_execution_request(action: RunningAction, *, make_folders: bool = True) -> ExecutionRequest:
     """Return the instance's work order, with the callbacks that the executor uses during the start."""
-    allocation = job.allocation
+    allocation = action.allocation
     order = build_work_order(allocation, make_folders=make_folders)
     return replace(
         ExecutionRequest.from_order(order),
@@ -64,8 +64,8 @@ def build_execution_request(job: InstanceWork, *, make_folders: bool = True) -> 
         ran=partial(record_instance_image, allocation, order.image),
         too_large=partial(describe_image_space_problem, allocation.node, allocation.owner_id),
         is_disk_short=lambda: measure_real_disk().is_short,
-        progress=job.report_progress,
-        cancelled=job.is_cancelled,
+        progress=action.report_progress,
+        cancelled=action.is_cancelled,
     )
 
 

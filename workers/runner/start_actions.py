@@ -44,9 +44,9 @@ from workers.images.maintenance import run_reclaiming_disk
 from workers.networks import membership_sync
 from workers.results.restoring import ResultsUnavailableError
 from workers.runner import names, preparation
+from workers.runner.action import ActionSteps, RunningAction, build_attempt_fields
 from workers.runner.gpu_faults import require_working_gpus
 from workers.runner.health.runner import HEALTH_WAKEUP
-from workers.runner.job import ActionSteps, InstanceWork, build_attempt_fields
 from workers.runner.ports import update_guest_ports
 from workers.runner.request import build_execution_request, get_allocation_executor
 from workers.runner.stop_actions import finish_attempt, schedule_orphan_removal
@@ -65,31 +65,31 @@ logger = logging.getLogger(__name__)
 _failed_tries: dict[str, list[float]] = {}
 
 
-def prepare_instance(job: InstanceWork) -> ActionSteps:
+def prepare_instance(action: RunningAction) -> ActionSteps:
     """Fetch what an instance's next attempt needs. A failure ends that attempt."""
-    job.allocation = preview_next_attempt(job.allocation)
-    if _postpone_if_volume_missing(job):
+    action.allocation = preview_next_attempt(action.allocation)
+    if _postpone_if_volume_missing(action):
         return
-    report = yield from _run_handling_errors(job, preparation.prepare_attempt)
+    report = yield from _run_handling_errors(action, preparation.prepare_attempt)
     if report:
         yield report
 
 
-def start_instance(job: InstanceWork) -> ActionSteps:
+def start_instance(action: RunningAction) -> ActionSteps:
     """Start the attempt of an instance, unless it has to wait."""
-    allocation = job.allocation
+    allocation = action.allocation
     if allocation.reason == Cause.ENGINE_RESTARTED and (ended := _list_ended_dependencies(allocation)):
-        job.ended += ended
+        action.ended += ended
         return
     with_volumes = may_use_volumes(allocation)
     if wait := _find_start_wait(allocation, with_volumes=with_volumes):
-        job.retry_later(wait)
+        action.retry_later(wait)
         return
     if allocation.deployment.has_subnet:
         membership_sync.apply_pending_network_plan(allocation.deployment_id)
-    if with_volumes and _postpone_if_volume_missing(job):
+    if with_volumes and _postpone_if_volume_missing(action):
         return
-    execution = yield from _run_handling_errors(job, _launch)
+    execution = yield from _run_handling_errors(action, _launch)
     if not execution:
         return
     if allocation.deployment.has_subnet:
@@ -104,7 +104,7 @@ def start_instance(job: InstanceWork) -> ActionSteps:
         exposed=execution.exposed,
         pins=execution.pins,
     )
-    yield from _complete_start(job, execution, receipt, with_volumes=with_volumes)
+    yield from _complete_start(action, execution, receipt, with_volumes=with_volumes)
 
 
 def _find_start_wait(allocation: Allocation, *, with_volumes: bool) -> Progress | None:
@@ -120,20 +120,20 @@ def _find_start_wait(allocation: Allocation, *, with_volumes: bool) -> Progress 
 
 
 def _complete_start(
-    job: InstanceWork, execution: Execution, receipt: ReportReceipt, *, with_volumes: bool
+    action: RunningAction, execution: Execution, receipt: ReportReceipt, *, with_volumes: bool
 ) -> ActionSteps:
     """Put a started execution into service, or remove it if the site did not accept its start report."""
-    allocation = job.allocation
+    allocation = action.allocation
     if receipt.refusal:
         with suppress(ExecutorError):  # the removal kills it anyway
             get_allocation_executor(allocation).kill(allocation.execution_id, Cause.KILLED, receipt.refusal)
-        yield from finish_attempt(job, ExecutionEnd(Cause.START_FAILED, receipt.refusal))
+        yield from finish_attempt(action, ExecutionEnd(Cause.START_FAILED, receipt.refusal))
         return
     if not receipt.stored:
         schedule_orphan_removal(allocation)
         return
     if execution.state is not ExecutionState.RUNNING:
-        job.ended.append(allocation.execution_id)
+        action.ended.append(allocation.execution_id)
     if allocation.attempt == 1 and with_volumes:
         record_unused_volumes(allocation)
     names.sync_instance_names(allocation)
@@ -156,11 +156,11 @@ def _list_ended_dependencies(allocation: Allocation) -> list[str]:
     return ended
 
 
-def _postpone_if_volume_missing(job: InstanceWork) -> bool:
+def _postpone_if_volume_missing(action: RunningAction) -> bool:
     """Postpone the action and return True if the folder of one of its volumes is missing."""
-    allocation = job.allocation
+    allocation = action.allocation
     if volume := find_missing_volume(allocation):
-        job.retry_later(build_blocked_progress(describe_missing_volume(volume)))
+        action.retry_later(build_blocked_progress(describe_missing_volume(volume)))
         event = WaitsForVolumeFiles(allocation.name, volume)
         if not is_on_timeline(
             allocation.deployment, event, since=allocation.started_at or allocation.created_at
@@ -169,14 +169,14 @@ def _postpone_if_volume_missing(job: InstanceWork) -> bool:
     return bool(volume)
 
 
-def _launch(job: InstanceWork) -> Execution:
-    allocation = job.allocation
+def _launch(action: RunningAction) -> Execution:
+    allocation = action.allocation
     require_working_gpus(allocation)
     if allocation.parsed_spec.volumes:
         VOLUME_METER.set_deleted_aside(allocation)
     update_guest_ports(allocation)
     unnamed = UnnamedVolumes(allocation)
-    request = replace(build_execution_request(job), unnamed=unnamed)
+    request = replace(build_execution_request(action), unnamed=unnamed)
     request = attach_secrets(attach_input_files(request, allocation), allocation)
     VOLUME_METER.start_charging(allocation, (mount for mount in request.mounts if not mount.new))
     if allocation.parsed_spec.is_load_balanced:
@@ -194,19 +194,19 @@ def _start_execution(allocation: Allocation, request: ExecutionRequest) -> Execu
 
 
 def _run_handling_errors[Result](
-    job: InstanceWork, work: Callable[[InstanceWork], Result]
+    action: RunningAction, work: Callable[[RunningAction], Result]
 ) -> Generator[InstanceReport, ReportReceipt, Result | None]:
-    """Return `work(job)`. After an error, postpone or end the attempt and return None."""
+    """Return `work(action)`. After an error, postpone or end the attempt and return None."""
     try:
-        result = work(job)
+        result = work(action)
     except VolumeBusyError as caught:
-        job.retry_later(f"waits until {caught}")
+        action.retry_later(f"waits until {caught}")
         return None
     except SecretsUnavailableError as caught:
-        job.retry_later(f"waits for its secrets: {caught}")
+        action.retry_later(f"waits for its secrets: {caught}")
         return None
     except ResultsUnavailableError as caught:
-        job.retry_later(f"waits for its earlier results: {caught}")
+        action.retry_later(f"waits for its earlier results: {caught}")
         return None
     except ExecutorError as caught:
         error = caught
@@ -214,39 +214,41 @@ def _run_handling_errors[Result](
         raise  # not caused by the instance, so the sweep retries
     except Exception as caught:
         # Except for a full disk, retries would fail the same way, and the user would only see a missed deadline.
-        logger.exception("starting %s", job.allocation.pk)
+        logger.exception("starting %s", action.allocation.pk)
         if disk_full := find_disk_full_refusal(caught):
-            maintain_caches(job.allocation.node)
+            maintain_caches(action.allocation.node)
         fallback = "the machine could not prepare the service; that is no fault of the deployment, and its log says why"
         error = ExecutorError(
             Cause.START_FAILED, disk_full.detail if disk_full else fallback, transient=bool(disk_full)
         )
     else:
-        _failed_tries.pop(job.allocation.execution_id, None)
+        _failed_tries.pop(action.allocation.execution_id, None)
         return result
-    yield from _retry_or_end_attempt(job, error)
+    yield from _retry_or_end_attempt(action, error)
     return None
 
 
-def _retry_or_end_attempt(job: InstanceWork, error: ExecutorError) -> ActionSteps:
-    execution_id = job.allocation.execution_id
-    detail = load_secret_masks(job.allocation).mask_text(error.detail)
-    logger.info("allocation %s did not start: %s: %s", job.allocation.pk, error.cause, detail)
-    has_run = job.allocation.started_at is not None or bool(job.allocation.checkpoint or job.allocation.pins)
+def _retry_or_end_attempt(action: RunningAction, error: ExecutorError) -> ActionSteps:
+    execution_id = action.allocation.execution_id
+    detail = load_secret_masks(action.allocation).mask_text(error.detail)
+    logger.info("allocation %s did not start: %s: %s", action.allocation.pk, error.cause, detail)
+    has_run = action.allocation.started_at is not None or bool(
+        action.allocation.checkpoint or action.allocation.pins
+    )
     fault = StartFault(
         error.cause, is_flagged_transient=error.transient, is_engine_fault=isinstance(error, EngineFaultError)
     )
-    if is_waited_out(fault, has_run=has_run) and not job.cancel_requested:
-        job.retry_later(f"waiting: {detail}")
+    if is_waited_out(fault, has_run=has_run) and not action.cancel_requested:
+        action.retry_later(f"waiting: {detail}")
         return
     times = _failed_tries.setdefault(execution_id, [])
     times.append(time.monotonic())
     pause_s = choose_retry_pause_s(
         fault, has_run=has_run, failed_tries=len(times), failing_s=times[-1] - times[0]
     )
-    if pause_s is not None and not job.cancel_requested:
-        job.retry_later(f"waiting: {detail}")
-        job.pause_s = pause_s
+    if pause_s is not None and not action.cancel_requested:
+        action.retry_later(f"waiting: {detail}")
+        action.pause_s = pause_s
         return
     _failed_tries.pop(execution_id, None)
-    yield from finish_attempt(job, ExecutionEnd(error.cause, detail))
+    yield from finish_attempt(action, ExecutionEnd(error.cause, detail))

@@ -30,10 +30,10 @@ from workers.lending import measure_guest_output
 from workers.logs.source import store_attempt_log
 from workers.results.saving import DiskFullError, store_attempt_results
 from workers.runner import names
+from workers.runner.action import ActionSteps, RunningAction, build_attempt_fields
 from workers.runner.full_disk import DiskWait
 from workers.runner.gpu_faults import examine_gpus_after
 from workers.runner.hooks import run_pre_stop_hooks
-from workers.runner.job import ActionSteps, InstanceWork, build_attempt_fields
 from workers.runner.kept_containers import measure_if_kept, remove_unless_kept
 from workers.runner.progress_bars import store_final_progress_bar
 from workers.runner.request import get_allocation_executor
@@ -48,9 +48,9 @@ GONE: Final = ExecutionEnd(
 )
 
 
-def stop_instance(job: InstanceWork) -> ActionSteps:
+def stop_instance(action: RunningAction) -> ActionSteps:
     """Stop an instance within its grace period."""
-    allocation = job.allocation
+    allocation = action.allocation
     # During an eviction, the hooks and the stop together get only the time that the machine's owner allows.
     allowed_s = find_eviction_grace_s(allocation, timezone.now())
     started_at = time.monotonic()
@@ -59,8 +59,8 @@ def stop_instance(job: InstanceWork) -> ActionSteps:
         executor = get_allocation_executor(allocation)
         was_drained = False
         if is_graceful:
-            was_drained = names.drain_connections(job)
-            run_pre_stop_hooks(job, executor, grace_s)
+            was_drained = names.drain_connections(action)
+            run_pre_stop_hooks(action, executor, grace_s)
             remaining_s = max(0.0, allowed_s - round(time.monotonic() - started_at))
             grace_s = compute_stop_grace_s(allocation, timezone.now(), min(grace_s, remaining_s))
         execution = executor.stop(allocation.execution_id, grace_s)
@@ -72,7 +72,7 @@ def stop_instance(job: InstanceWork) -> ActionSteps:
         never_ran = allocation.status == Allocation.Status.PENDING and error.cause is Cause.ENGINE_UNREACHABLE
         if error.transient and not never_ran:
             logger.warning("stopping %s: %s; the sweep tries again", allocation.pk, error.detail)
-            job.retry_later(f"waiting: {error.detail}")
+            action.retry_later(f"waiting: {error.detail}")
             return
         execution = Execution(
             allocation.execution_id, allocation.pk, allocation.deployment_id, ExecutionState.GONE
@@ -87,7 +87,9 @@ def stop_instance(job: InstanceWork) -> ActionSteps:
         ending = replace(
             ending, cause=Cause.KILLED, detail=f"killed, because it did not end within {grace_s:g} s"
         )
-    yield from finish_attempt(job, ending, gives_up_disk_wait=_is_disk_wait_given_up(allocation, execution))
+    yield from finish_attempt(
+        action, ending, gives_up_disk_wait=_is_disk_wait_given_up(allocation, execution)
+    )
 
 
 def _is_disk_wait_given_up(allocation: Allocation, execution: Execution) -> bool:
@@ -115,13 +117,13 @@ def _resolve_grace_period(allocation: Allocation, allowed_s: float) -> tuple[flo
     return grace_s, grace_s >= default_s or has_requested_time
 
 
-def collect_exited_instance(job: InstanceWork) -> ActionSteps:
+def collect_exited_instance(action: RunningAction) -> ActionSteps:
     """Finish an instance if its execution has ended."""
     try:
-        execution = get_allocation_executor(job.allocation).inspect(job.allocation.execution_id)
+        execution = get_allocation_executor(action.allocation).inspect(action.allocation.execution_id)
     except ExecutorError as error:
-        logger.warning("inspecting %s: %s", job.allocation.execution_id, error.detail)
-        job.retry_later(job.progress)
+        logger.warning("inspecting %s: %s", action.allocation.execution_id, error.detail)
+        action.retry_later(action.progress)
         return
     if execution.state is ExecutionState.EXITED:
         cause = execution.cause or Cause.EXIT_CODE
@@ -129,24 +131,24 @@ def collect_exited_instance(job: InstanceWork) -> ActionSteps:
             cause, execution.detail, execution.exit_code, execution.ended_at, execution.had_oom_kill
         )
         # The runner repeats a postponed collection in place of any stop that is requested meanwhile.
-        is_given_up = job.allocation.stopping and _is_disk_wait_given_up(job.allocation, execution)
-        yield from finish_attempt(job, ending, gives_up_disk_wait=is_given_up)
+        is_given_up = action.allocation.stopping and _is_disk_wait_given_up(action.allocation, execution)
+        yield from finish_attempt(action, ending, gives_up_disk_wait=is_given_up)
     elif execution.state is ExecutionState.GONE:
-        yield from finish_attempt(job, GONE)
+        yield from finish_attempt(action, GONE)
 
 
 def finish_attempt(
-    job: InstanceWork, ending: ExecutionEnd, *, gives_up_disk_wait: bool = False
+    action: RunningAction, ending: ExecutionEnd, *, gives_up_disk_wait: bool = False
 ) -> ActionSteps:
     """Save an attempt's log, volumes and results, report its end, and then remove its execution.
 
     The execution is removed last, so that a worker that crashes midway can collect it again.
     """
     raise_if_stopping()
-    allocation = job.allocation
-    if not _store_output(job, DiskWait(job, ending, is_given_up=gives_up_disk_wait)):
+    allocation = action.allocation
+    if not _store_output(action, DiskWait(action, ending, is_given_up=gives_up_disk_wait)):
         return
-    revert_bundle_merges(allocation, job.report_progress)
+    revert_bundle_merges(allocation, action.report_progress)
     VOLUME_METER.measure_final_usage(allocation)
     release_cache(allocation)
     if allocation.owner.kind == Identity.Kind.PEER:
@@ -167,9 +169,9 @@ def finish_attempt(
         logger.warning("removing %s: %s; the comparison tries again", allocation.execution_id, error.detail)
 
 
-def _store_output(job: InstanceWork, wait: DiskWait) -> bool:
+def _store_output(action: RunningAction, wait: DiskWait) -> bool:
     """Store an attempt's log, volumes and results. Return False if the action is postponed instead."""
-    allocation = job.allocation
+    allocation = action.allocation
     if not wait.is_due or (find_disk_full_refusal(store_attempt_log(allocation)) and wait.is_allowed):
         wait.postpone()
         return False
@@ -180,7 +182,7 @@ def _store_output(job: InstanceWork, wait: DiskWait) -> bool:
             rescue_engine_volumes(allocation, executor, wait.report_progress)
             and store_attempt_results(allocation, executor, wait.report_progress, can_wait=wait.is_allowed)
         ):
-            job.retry_later()
+            action.retry_later()
             return False
         measure_if_kept(allocation, executor)
     except DiskFullError:

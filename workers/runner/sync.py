@@ -33,12 +33,20 @@ from node.logger.rules.context import get_request_id
 from node.selectors import get_local_node_ids
 from node.wake import enqueue_now, format_node_queue
 from node.workers.stopping import STOPPING
+from workers.runner import readiness, start_actions, stop_actions
+from workers.runner.action import ActionSteps, RunningAction, build_attempt_fields
 from workers.runner.advancing import DeploymentAdvancer
-from workers.runner.job import InstanceWork, build_attempt_fields
 from workers.runner.reconcile import ActionKind, NodeAction, NodeState, reconcile_node
-from workers.runner.task import RunningAction
 from workers.runtime.threads import Spawn, run_in_runner_pool
 
+ACTIONS: Final[Mapping[ActionKind, Callable[[RunningAction], ActionSteps | None]]] = {
+    ActionKind.PREPARE: start_actions.prepare_instance,
+    ActionKind.START: start_actions.start_instance,
+    ActionKind.SETTLE: readiness.record_ready_instances,
+    ActionKind.STOP: stop_actions.stop_instance,
+    ActionKind.DRAIN: stop_actions.stop_instance,
+    ActionKind.COLLECT: stop_actions.collect_exited_instance,
+}
 LIMITS: Final = {
     ActionKind.START: NUMBERS.starts_at_once,
     ActionKind.SETTLE: NUMBERS.steps_at_once,
@@ -67,16 +75,16 @@ class NodeRunner:
         self._ended: set[str] = set()
         self._paused: list[tuple[NodeAction, datetime]] = []
         self._request_ids: dict[str, str] = {}  # deployment id -> request id, for logging
-        # Written only by the thread in `sync`. `_tasks` is replaced, never mutated, so other threads can read it
-        # without the lock.
-        self._tasks: tuple[RunningAction, ...] = ()
+        # Written only by the thread in `sync`. `_actions` is replaced, never mutated, so other threads can read
+        # it without the lock.
+        self._actions: tuple[RunningAction, ...] = ()
         self._next_at: datetime | None = None
         self._wakeup_at: datetime | None = None
 
     @property
     def is_idle(self) -> bool:
         """Whether no action is running."""
-        return not self._tasks
+        return not self._actions
 
     def load_assignments(self, ended: Collection[str], now: datetime) -> list[Assignment]:
         """Return the desired state of the node's instances."""
@@ -84,7 +92,7 @@ class NodeRunner:
 
     def has_work(self) -> bool:
         """Return whether a pass may have something to do."""
-        if self._tasks or self._ended:
+        if self._actions or self._ended:
             return True
         return any(assignment.due_at for assignment in self.load_assignments((), timezone.now()))
 
@@ -101,9 +109,9 @@ class NodeRunner:
                 self._paused = []
                 return
             self._paused = [
-                (action, until)
-                for action, until in self._paused
-                if action.assignment.deployment_id not in deployment_ids
+                (planned, until)
+                for planned, until in self._paused
+                if planned.assignment.deployment_id not in deployment_ids
             ]
 
     def wake(self) -> None:
@@ -134,12 +142,14 @@ class NodeRunner:
         """Store new reports, remove finished actions, and start those that are due."""
         # List the finished actions first. One that finishes later stays for the next pass, so its final progress
         # text is stored before it is removed.
-        done = [task for task in self._tasks if task.done]
-        changed = [task for task in self._tasks if task.report or task.job.progress != task.stored_progress]
+        done = [action for action in self._actions if action.done]
+        changed = [
+            action for action in self._actions if action.report or action.progress != action.stored_progress
+        ]
         if changed:
             failed = run_batch_isolating_failures(self._store_reports, changed)
-            for task in failed:
-                task.discard_report()
+            for action in failed:
+                action.discard_report()
         self._close_finished(done)
         self._next_at = None
         if not STOPPING.is_set():
@@ -157,7 +167,7 @@ class NodeRunner:
         with self._condition:
             # Decide to exit under the lock: a concurrent `wake` is either counted here, or sees that the loop has
             # stopped and enqueues a task.
-            self._syncing = bool(self._pending_events or self._tasks)
+            self._syncing = bool(self._pending_events or self._actions)
             if self._syncing:
                 self._condition.wait_for(lambda: self._pending_events, self._compute_wait_s())
                 self._condition.wait_for(self._has_enough_events, BATCH_WAIT_S)
@@ -166,7 +176,7 @@ class NodeRunner:
 
     def _has_enough_events(self) -> bool:
         """Return whether enough events are pending for a batch. The caller holds `_condition`."""
-        actions_over_threshold = len(self._tasks) - BATCH_THRESHOLD
+        actions_over_threshold = len(self._actions) - BATCH_THRESHOLD
         return self._pending_events >= actions_over_threshold / 2
 
     def _compute_wait_s(self) -> float | None:
@@ -187,41 +197,41 @@ class NodeRunner:
             self._wakeup_at = next_at
             enqueue_now(SYNC_TASK, queue=format_node_queue(self.node_id), after_s=after_s)
 
-    def _store_reports(self, tasks: Sequence[RunningAction]) -> None:
+    def _store_reports(self, actions: Sequence[RunningAction]) -> None:
         """Store the actions' reports and progress texts, and resume the actions that wait for a receipt."""
-        waiting = {task: task.report for task in tasks if task.report}
-        progress_by_task = {task: task.job.progress for task in tasks if task not in waiting}
+        waiting = {action: action.report for action in actions if action.report}
+        progress_by_action = {action: action.progress for action in actions if action not in waiting}
         # Block the deployment before the exit is stored, or the engine could end it while the execution still
         # exists.
-        for task, report in waiting.items():
-            task.removing = isinstance(report, EndedReport)
+        for action, report in waiting.items():
+            action.removing = isinstance(report, EndedReport)
         progress = [
-            ProgressReport(**build_attempt_fields(task.job.allocation), text=current.text, kind=current.kind)
-            for task, current in progress_by_task.items()
+            ProgressReport(**build_attempt_fields(action.allocation), text=current.text, kind=current.kind)
+            for action, current in progress_by_action.items()
         ]
         receipts = store_instance_reports([*waiting.values(), *progress])
-        for task, current in progress_by_task.items():
-            task.stored_progress = current
+        for action, current in progress_by_action.items():
+            action.stored_progress = current
         # The receipts are in report order. The extra ones belong to progress reports, which nothing waits for.
-        for task, receipt in zip(waiting, receipts, strict=False):
-            task.report = None
-            task.stored_progress = NO_PROGRESS
-            task.job.progress = NO_PROGRESS
-            task.job.needs_advance |= receipt.stored
-            self._spawn(partial(self._resume_task, task, receipt))
+        for action, receipt in zip(waiting, receipts, strict=False):
+            action.report = None
+            action.stored_progress = NO_PROGRESS
+            action.progress = NO_PROGRESS
+            action.needs_advance |= receipt.stored
+            self._spawn(partial(self._resume_action, action, receipt))
 
     def _close_finished(self, done: Sequence[RunningAction]) -> None:
         """Remove finished actions, and have the engine advance their deployments."""
         with self._condition:
-            self._tasks = tuple(task for task in self._tasks if task not in done)
-            for task in done:
-                self._ended.update(task.job.ended)
-                if task.job.pause_s:
-                    self._paused.append((task.action, timezone.now() + timedelta(seconds=task.job.pause_s)))
-                if task.job.pause_s and task.action.kind is ActionKind.COLLECT:
+            self._actions = tuple(action for action in self._actions if action not in done)
+            for action in done:
+                self._ended.update(action.ended)
+                if action.pause_s:
+                    self._paused.append((action.planned, timezone.now() + timedelta(seconds=action.pause_s)))
+                if action.pause_s and action.planned.kind is ActionKind.COLLECT:
                     # Restore the exit, so that the postponed collection is retried.
-                    self._ended.add(task.action.assignment.execution_id)
-        if removed := {task.job.allocation.deployment_id for task in done if task.removing}:
+                    self._ended.add(action.planned.assignment.execution_id)
+        if removed := {action.allocation.deployment_id for action in done if action.removing}:
             # If another process has already ended the deployment, its clean-up found the network still in use by
             # this execution. Repeat the clean-up.
             ended_deployments = Deployment.objects.filter(
@@ -231,72 +241,82 @@ class NodeRunner:
                 ((self.node_id, key) for key in ended_deployments.values_list("pk", flat=True)), CLEAN_UP_TASK
             )
         changed = [
-            task.job.allocation.deployment_id for task in done if task.job.needs_advance or task.removing
+            action.allocation.deployment_id for action in done if action.needs_advance or action.removing
         ]
         if changed:
-            request_ids = {task.job.allocation.deployment_id: task.request_id for task in done}
+            request_ids = {action.allocation.deployment_id: action.request_id for action in done}
             self._spawn(partial(self.advance, changed, request_ids))
 
     def _list_blocked_deployments(self) -> set[str]:
         """Return the deployments that must not end yet, because one of their executions is still being removed."""
-        return {task.job.allocation.deployment_id for task in self._tasks if task.removing}
+        return {action.allocation.deployment_id for action in self._actions if action.removing}
 
     def _start_due_actions(self) -> None:
         now = timezone.now()
         with self._condition:
-            self._paused = [(action, until) for action, until in self._paused if until > now]
-            paused = {(action.kind, action.subject): until for action, until in self._paused}
+            self._paused = [(planned, until) for planned, until in self._paused if until > now]
+            paused = {(planned.kind, planned.subject): until for planned, until in self._paused}
             ended = frozenset(self._ended)
             request_ids = dict(self._request_ids)
         # Query without the lock, so that action threads are not blocked in `_notify`.
         assignments = self.load_assignments(ended, now)
-        in_progress = {task.action: task for task in self._tasks}
+        in_progress = {action.planned: action for action in self._actions}
         node = NodeState(limits=LIMITS, ended=ended, in_progress=in_progress, paused=paused)
         step = reconcile_node(assignments, node, now)
-        for action in step.to_cancel:
-            in_progress[action].job.cancel_requested = True
-        tasks = _build_tasks(step.to_start, self._notify, request_ids)
+        for planned in step.to_cancel:
+            in_progress[planned].cancel_requested = True
+        actions = _build_actions(step.to_start, self._notify, request_ids)
         collected = {
-            action.assignment.execution_id for action in step.to_start if action.kind is ActionKind.COLLECT
+            planned.assignment.execution_id for planned in step.to_start if planned.kind is ActionKind.COLLECT
         }
         with self._condition:
             # Subtract only ids from the snapshot: other threads may have recorded more exits since.
             unassigned = ended - {assignment.execution_id for assignment in assignments}
             self._ended -= collected | unassigned
-            self._tasks = (*self._tasks, *tasks)
+            self._actions = (*self._actions, *actions)
             self._next_at = step.next_at
             # Keep a request id until its deployment is idle, so that follow-up actions log it too.
             busy = {assignment.deployment_id for assignment in assignments if assignment.due_at}
-            busy |= {task.job.allocation.deployment_id for task in self._tasks}
+            busy |= {action.allocation.deployment_id for action in self._actions}
             for key in request_ids.keys() - busy:
                 # `retry` may have stored a newer id since the snapshot.
                 if self._request_ids.get(key) == request_ids[key]:
                     del self._request_ids[key]
-        for task in tasks:
-            self._spawn(partial(self._resume_task, task, None))
+        for action in actions:
+            self._spawn(partial(self._resume_action, action, None))
 
-    def _resume_task(self, task: RunningAction, receipt: ReportReceipt | None) -> None:
-        task.resume(receipt)
+    def _resume_action(self, action: RunningAction, receipt: ReportReceipt | None) -> None:
+        action.resume(receipt)
         self._notify()
 
 
-def _build_tasks(
-    actions: Sequence[NodeAction], notify: Callable[[], object], request_ids: Mapping[str, str]
+def _build_actions(
+    to_start: Sequence[NodeAction], notify: Callable[[], object], request_ids: Mapping[str, str]
 ) -> list[RunningAction]:
-    """Return a task for each action whose instance is still in the same attempt."""
-    if not actions:
+    """Return a running action for each planned one whose instance is still in the same attempt."""
+    if not to_start:
         return []
     unfinished = Allocation.objects.exclude(status__in=states.ALLOCATION_TERMINAL).order_by()
-    instances = select_allocation_relations(unfinished).in_bulk([action.assignment.key for action in actions])
-    tasks = []
-    for action in actions:
-        instance = instances.get(action.assignment.key)
-        if instance is None or instance.execution_id != action.assignment.execution_id:
+    instances = select_allocation_relations(unfinished).in_bulk(
+        [planned.assignment.key for planned in to_start]
+    )
+    actions = []
+    for planned in to_start:
+        instance = instances.get(planned.assignment.key)
+        if instance is None or instance.execution_id != planned.assignment.execution_id:
             continue
         progress = Progress(instance.progress, parse_progress_kind(instance.progress_kind))
-        job = InstanceWork(instance, notify, progress=progress)
-        tasks.append(RunningAction(action, job, request_ids.get(instance.deployment_id, "")))
-    return tasks
+        actions.append(
+            RunningAction(
+                planned,
+                ACTIONS[planned.kind],
+                instance,
+                progress=progress,
+                wake_runner=notify,
+                request_id=request_ids.get(instance.deployment_id, ""),
+            )
+        )
+    return actions
 
 
 _runners: dict[UUID, NodeRunner] = {}

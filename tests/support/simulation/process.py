@@ -98,7 +98,7 @@ class ProductProcess(Process):
     def _close_actions(self) -> None:
         """Close the runner's suspended generators, which the garbage collector would do in the wrong context."""
         for runner in self._runners.values():
-            for action in runner._tasks:
+            for action in runner._actions:
                 action._context.run(action._steps.close)
 
     def _swap_variables(self) -> None:

@@ -24,7 +24,7 @@ from node.models import Reservation
 from node.outside import OUTSIDE
 from tests.support.deployments import factories
 from tests.support.runner import InlineRunner
-from workers.runner.job import build_attempt_fields
+from workers.runner.action import build_attempt_fields
 
 pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 

@@ -24,8 +24,9 @@ from tests.support.deployments.fake_provider import (
 )
 from tests.support.deployments.updates import change_ensemble
 from tests.support.node.messaging import LocalSite
-from workers.runner import job
-from workers.runner.job import InstanceWork, build_attempt_fields
+from tests.support.runner import make_start_action
+from workers.runner import action
+from workers.runner.action import build_attempt_fields
 
 pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 PassTime = Callable[[float], None]
@@ -107,12 +108,12 @@ def test_start_that_fails_again_and_again_reaches_its_deadline(
 
 
 def test_first_steps_of_a_retry_are_no_progress(monkeypatch: pytest.MonkeyPatch) -> None:
-    (first_try := InstanceWork(Allocation())).retry_later("waiting: a port is in use")
-    retry = InstanceWork(Allocation(), progress=first_try.progress)
+    (first_try := make_start_action(Allocation())).retry_later("waiting: a port is in use")
+    retry = make_start_action(Allocation(), progress=first_try.progress)
     retry.report_progress("image 0 %")
     assert (retry.progress.text, retry.progress.is_work) == ("image 0 %", False)
-    monkeypatch.setattr(job, "REPEATED_STEPS_S", 0)
-    slow_retry = InstanceWork(Allocation(), progress=first_try.progress)
+    monkeypatch.setattr(action, "REPEATED_STEPS_S", 0)
+    slow_retry = make_start_action(Allocation(), progress=first_try.progress)
     slow_retry.report_progress("image 1 %")
     assert slow_retry.progress.is_work
 

@@ -19,8 +19,8 @@ from node.firewall.services import record_firewall_verification, set_firewall_wa
 from node.models import Allowance, Peer
 from tests.support.deployments import factories
 from tests.support.deployments.guest_jobs import create_known_site, get_job, make_container_ensemble
+from tests.support.runner import make_start_action
 from workers.executors.base import ExecutorError
-from workers.runner.job import InstanceWork
 from workers.runner.request import build_execution_request, build_work_order
 
 pytestmark = pytest.mark.ci
@@ -104,7 +104,7 @@ def test_proxy_credentials_are_for_administrators_and_service_names_bypass_it(no
     deployment = own(node, tree)
     user = deployment.owner.user = django_user_model.objects.create(username="owner-of-shop")
     deployment.owner.save()
-    get_grant = build_execution_request(InstanceWork(deployment.instances.get())).get_proxy_grant
+    get_grant = build_execution_request(make_start_action(deployment.instances.get())).get_proxy_grant
     assert (get_grant().credentials, get_grant().direct_hosts) == (False, ("shop", "web"))
     user.is_superuser = True
     user.save()

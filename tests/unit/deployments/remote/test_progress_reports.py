@@ -16,7 +16,7 @@ from deployments.remote.services.reports import find_due_job_report
 from deployments.services import timeline
 from tests.support.deployments import factories
 from tests.support.deployments.fake_orchestrator import FakeOrchestrator
-from workers.runner.job import build_attempt_fields
+from workers.runner.action import build_attempt_fields
 
 pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 BAR = ProgressBar(at=datetime(2026, 1, 1, tzinfo=UTC), description="Epoch 3", done=4, total=10, percent=40)

@@ -12,11 +12,11 @@ from deployments.models import Router
 from node.outside import OUTSIDE
 from tests.support.deployments import factories
 from tests.support.deployments.fake_routers import FakeRouters, enable_engine, make_spread_ensemble
+from tests.support.runner import make_start_action
 from workers.docker.engine import build_unreachable_error
 from workers.executors.base import Cause, ExecutorError
 from workers.networks import membership_sync
 from workers.runner import start_actions
-from workers.runner.job import InstanceWork
 
 pytestmark = pytest.mark.django_db
 
@@ -61,7 +61,7 @@ def test_network_plan_is_applied_before_an_instance_is_launched(router, monkeypa
     monkeypatch.setattr(
         start_actions, "_launch", lambda _: reports.append(Router.objects.get(pk=router.pk).parsed_report)
     )
-    list(start_actions.start_instance(InstanceWork(router.deployment.allocations.get(name="web"))))
+    list(start_actions.start_instance(make_start_action(router.deployment.allocations.get(name="web"))))
     (report,) = reports
     assert report and report.generation == router.parsed_plan.generation
 
