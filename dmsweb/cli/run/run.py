@@ -3,8 +3,9 @@
 import os
 import sys
 import time
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import click
 
@@ -56,6 +57,78 @@ STANDALONE_OPTIONS = frozenset(
 CONTAINER_OPTIONS = frozenset({"workdir", "user", "shm_size", "datasets", "sleep_after", "stop_timeout"})
 SCRIPT_OPTIONS = frozenset({"project", "additions", "extras", "groups", "python", "script_image"})
 SERVICE_OPTIONS = frozenset({"deployment", "files", "no_deps"})
+
+
+class RunOptions(NamedTuple):
+    """The arguments and options of `run`. A dataclass of this size would slow the start of the command."""
+
+    # What runs.
+    words: tuple[str, ...]
+    entrypoint: str
+    executor: str
+    pull: str | None
+    name: str
+    script_options: ScriptOptions
+    # The service in which it runs.
+    service: str
+    deployment: str
+    files: tuple[str, ...]
+    no_deps: bool
+    # Its resources.
+    cpu: float | None
+    ram: str | None
+    memory: str | None
+    shm_size: str | None
+    disk: str
+    gpus: str
+    # Its container.
+    workdir: str
+    user: str
+    tty: bool
+    environment: tuple[str, ...]
+    env_files: tuple[str, ...]
+    secrets: tuple[str, ...]
+    ports: tuple[str, ...]
+    # Its files.
+    volumes: tuple[str, ...]
+    datasets: tuple[str, ...]
+    folder: Path | str | None
+    include: tuple[str, ...]
+    results: tuple[str, ...]
+    no_resume: bool
+    fresh_results: bool
+    # Where, when and how often it runs.
+    on: str
+    own_machines: bool
+    queue: bool
+    deadline: float | None
+    after: dict[str, object]
+    array: ArrayOptions | None
+    times: dict[str, str]
+    stop_timeout: float | None
+    move_after: float | None
+    sleep_after: float | None
+    # What the command line does meanwhile.
+    detach: bool
+    timeout: float | None
+    remove: bool
+    yes: bool
+
+    @property
+    def is_detached(self) -> bool:
+        """Whether the command line returns after the submission."""
+        return self.detach or bool(self.times or self.sleep_after)
+
+
+class RunRequest(NamedTuple):
+    """A run of which the site knows nothing yet. `began_at` is the time at which the person typed the command."""
+
+    options: RunOptions
+    task: SingleTask
+    inputs: TaskInputs
+    placement: DeploymentOptions
+    payload: dict[str, object]  # the fields of the request that do not depend on the kind of run
+    began_at: float
 
 
 @cli_command(
@@ -265,168 +338,131 @@ SERVICE_OPTIONS = frozenset({"deployment", "files", "no_deps"})
 @on_option
 @own_machines_option
 @accept_price_option
-def run(
-    session: Session,
-    words: tuple[str, ...],
-    executor: str,
-    remove: bool,
-    detach: bool,
-    timeout: float | None,
-    pull: str | None,
-    queue: bool,
-    deadline: float | None,
-    environment: tuple[str, ...],
-    env_files: tuple[str, ...],
-    secrets: tuple[str, ...],
-    folder: Path | str | None,
-    include: tuple[str, ...],
-    results: tuple[str, ...],
-    disk: str,
-    service: str,
-    deployment: str,
-    files: tuple[str, ...],
-    no_deps: bool,
-    no_resume: bool,
-    entrypoint: str,
-    ram: str | None,
-    memory: str | None,
-    tty: bool,
-    script_options: ScriptOptions,
-    after: dict[str, object],
-    array: ArrayOptions | None,
-    times: dict[str, str],
-    on: str,
-    own_machines: bool,
-    yes: bool,
-    **options: Any,
-) -> None:
+def run(session: Session, **values: Any) -> None:
     """Deploy a task, print its output and exit with its exit code."""
     began_at = time.time()
-    _validate_option_placement(service, executor)
-    words += tuple(get_split_arguments(click.get_current_context()).command)
-    if times and (remove or tty or timeout is not None):
-        raise click.UsageError("a schedule runs while nobody waits, so it excludes --rm, --tty and --timeout")
-    if times and array is not None:
-        raise click.UsageError("an array cannot have a schedule")
-    if after and (times or service):
-        raise click.UsageError("--after excludes a schedule and --service")
-    if times and "When" not in times:
-        raise click.UsageError("say when it runs, with --schedule or --every")
-    if options["sleep_after"] and (times or array is not None or remove or timeout is not None):
-        raise click.UsageError("--sleep-after excludes a schedule, an array, --rm and --timeout")
-    detach = detach or bool(times or options["sleep_after"])
-    if detach and (remove or timeout is not None):
-        raise click.UsageError("--detach does not wait for the end, so it excludes --rm and --timeout")
-    if array is not None:
-        _validate_array_options(array, results, single=bool(service or tty), detach=detach)
-    # As in `exec`, piped input and output do without a terminal.
-    tty = tty and (detach or (sys.stdin.isatty() and sys.stdout.isatty() and not session.json))
-    if tty and timeout is not None:
-        raise click.UsageError("--timeout cannot be used with a terminal")
-    if folder is not None and not get_abilities(executor).receives_files:
-        raise click.UsageError("--upload needs a container: a sandbox gets no files")
-    feeds_stdin = not (detach or array) and has_input()
-    if feeds_stdin and not get_abilities(executor).receives_files:
-        feeds_stdin = False
-        if is_input_ready():
-            session.output.log("standard input stays here: a sandbox gets none")
+    options = _read_options(session, RunOptions(**values))
     try:
-        takes_image = not service and get_abilities(executor).uses_container_images
-        script = ScriptRun.find(words, script_options, folder) if takes_image else None
-        image, command = ("", words) if service or script else _split_image_and_command(words, executor)
-        result_mappings = list(map(script.map_result if script else ResultMapping.parse, results))
-        if script:
-            result_mappings = script.add_notebook_result(result_mappings)
-        task = SingleTask(
-            executor=executor,
-            image=image,
-            command=command,
-            entrypoint=_split_entrypoint(entrypoint),
-            pull=pull or "",
-            stdin=feeds_stdin,
-            tty=tty,
-            has_upload=folder is not None,
-            ram=memory or ram,
-            environment=_resolve_variables(environment, env_files),
-            results=[mapping.path for mapping in result_mappings],
-            disk=disk or DISK,
-            **options,
-        )
-        if script:
-            result_mappings = script.map_results(results, task)
-        inputs = TaskInputs.collect(script, folder, include, secrets, result_mappings)
-        for mapping in () if array or times or (detach and not script) else result_mappings:
-            mapping.require_writable()
-        placement = DeploymentOptions(
-            on=on, own_machines=own_machines, after=after, queue=queue, deadline_s=deadline
-        )
-        payload = placement.build_request()
-        if service:
-            from dmsweb.cli.run.one_off import (  # they load the compose reader
-                schedule_one_off,
-                submit_one_off,
-            )
-
-            prepared = PreparedTask(render_ensemble(task))
-            task = add_secrets(session, task, inputs.secret_values)
-            payload |= _build_one_off_fields(task) | {"Service": service, "NoDependencies": no_deps}
-            if times:
-                schedule_one_off(session, payload | times, deployment, files, include=include, yes=yes)
-                return
-            key = submit_one_off(session, payload, deployment, files, include=include, yes=yes)["EnsembleID"]
+        request = _build_request(session, options, began_at)
+        if options.service and options.times:
+            _schedule_in_service(session, request)
+        elif options.service:
+            _run_in_service(session, request)
+        elif options.array is not None:
+            _run_array(session, request, options.array)
+        elif options.times:
+            _schedule_job(session, request)
         else:
-            submitter = create_submitter(session, yes=yes)
-            rerun = None if times else Rerun(not no_resume, bool(after), array.members if array else None)
-            prepared = prepare_task(
-                session, task, inputs, disk=disk, submitter=submitter, options=placement, rerun=rerun
-            )
-            yes = submitter.price_accepted
-            payload |= prepared.build_request()
-            if array is not None:
-                from dmsweb.cli.arrays.follower import (
-                    follow_new_array,
-                    print_submitted_array,
-                    submit_array_request,
-                )
-
-                submitted_array = submit_array_request(session, payload, array, yes=yes)
-                prepared.finish_submission(session, submitted_array["ID"])
-                if detach:
-                    print_submitted_array(session, submitted_array)
-                    return
-                session.exit(
-                    follow_new_array(
-                        session,
-                        submitted_array,
-                        array,
-                        timeout_s=timeout,
-                        remove=remove,
-                        is_script=bool(script),
-                    )
-                )
-            if times:
-                from dmsweb.cli.schedules.verbs import submit_schedule
-
-                submit_schedule(session, payload | times, yes=yes)
-                return
-            key = _submit_job(session, prepared, payload, yes=yes)
-            prepared.finish_submission(session, key)
-        # The rest of the program loads while the site starts the job.
-        from dmsweb.cli.run.submitted_job import SubmittedJob
-
-        job = SubmittedJob(session, key, task, prepared, result_mappings, began_at)
-        if detach:
-            job.print_id()
-            return
-        code = job.follow(timeout, remove=remove, is_one_off=bool(service))
+            _run_job(session, request)
     except (ShorthandError, InvalidArgument) as error:
         raise click.UsageError(str(error)) from None
     except Refusal as refusal:
         if session.json:
             session.output.print_json(refusal.to_problem())
         session.output.print_problem(refusal.to_problem())
-        code = EXIT_DMS_ERROR
+        session.exit(EXIT_DMS_ERROR)
+
+
+def _run_job(session: Session, request: RunRequest) -> None:
+    """Run a script or an image once."""
+    options = request.options
+    rerun = Rerun(not options.no_resume, bool(options.after))
+    prepared, yes = _send_inputs(session, request, rerun)
+    key = _submit_job(session, prepared, request.payload | prepared.build_request(), yes=yes)
+    prepared.finish_submission(session, key)
+    _follow_unless_detached(session, request, key, request.task, prepared)
+
+
+def _run_array(session: Session, request: RunRequest, array: ArrayOptions) -> None:
+    """Run a script or an image for each task of an array."""
+    options = request.options
+    rerun = Rerun(not options.no_resume, bool(options.after), array.members)
+    prepared, yes = _send_inputs(session, request, rerun)
+    from dmsweb.cli.arrays.follower import follow_new_array, print_submitted_array, submit_array_request
+
+    submitted = submit_array_request(session, request.payload | prepared.build_request(), array, yes=yes)
+    prepared.finish_submission(session, submitted["ID"])
+    if options.is_detached:
+        print_submitted_array(session, submitted)
+        return
+    is_script = bool(request.inputs.script)
+    code = follow_new_array(
+        session, submitted, array, timeout_s=options.timeout, remove=options.remove, is_script=is_script
+    )
     session.exit(code)
+
+
+def _schedule_job(session: Session, request: RunRequest) -> None:
+    """Make a schedule of a script or an image."""
+    prepared, yes = _send_inputs(session, request, rerun=None)
+    from dmsweb.cli.schedules.verbs import submit_schedule
+
+    submit_schedule(session, request.payload | prepared.build_request() | request.options.times, yes=yes)
+
+
+def _run_in_service(session: Session, request: RunRequest) -> None:
+    """Run a command once, as a service of a deployment would."""
+    from dmsweb.cli.run.one_off import submit_one_off  # it loads the compose reader
+
+    options = request.options
+    task, prepared, payload = _prepare_one_off(session, request)
+    accepted = submit_one_off(
+        session, payload, options.deployment, options.files, include=options.include, yes=options.yes
+    )
+    _follow_unless_detached(session, request, accepted["EnsembleID"], task, prepared)
+
+
+def _schedule_in_service(session: Session, request: RunRequest) -> None:
+    """Make a schedule of a command that runs as a service of a deployment would."""
+    from dmsweb.cli.run.one_off import schedule_one_off  # it loads the compose reader
+
+    options = request.options
+    _, _, payload = _prepare_one_off(session, request)
+    payload |= options.times
+    schedule_one_off(
+        session, payload, options.deployment, options.files, include=options.include, yes=options.yes
+    )
+
+
+def _send_inputs(session: Session, request: RunRequest, rerun: Rerun | None) -> tuple[PreparedTask, bool]:
+    """Send the task's files and secrets to the site. Also return whether its price is accepted already."""
+    submitter = create_submitter(session, yes=request.options.yes)
+    prepared = prepare_task(
+        session,
+        request.task,
+        request.inputs,
+        disk=request.options.disk,
+        submitter=submitter,
+        options=request.placement,
+        rerun=rerun,
+    )
+    return prepared, submitter.price_accepted
+
+
+def _prepare_one_off(
+    session: Session, request: RunRequest
+) -> tuple[SingleTask, PreparedTask, dict[str, object]]:
+    """Send the secrets of a command in a service to the site. Return the task that names them, and its request."""
+    prepared = PreparedTask(render_ensemble(request.task))  # it refuses bad options before a secret is sent
+    task = add_secrets(session, request.task, request.inputs.secret_values)
+    payload = request.payload | _build_one_off_fields(task)
+    payload |= {"Service": request.options.service, "NoDependencies": request.options.no_deps}
+    return task, prepared, payload
+
+
+def _follow_unless_detached(
+    session: Session, request: RunRequest, key: str, task: SingleTask, prepared: PreparedTask
+) -> None:
+    """Follow the submitted job and exit with its exit code, or only print its id."""
+    # The rest of the program loads while the site starts the job.
+    from dmsweb.cli.run.submitted_job import SubmittedJob
+
+    options = request.options
+    job = SubmittedJob(session, key, task, prepared, request.inputs.mappings, request.began_at)
+    if options.is_detached:
+        job.print_id()
+        return
+    session.exit(job.follow(options.timeout, remove=options.remove, is_one_off=bool(options.service)))
 
 
 def _submit_job(session: Session, prepared: PreparedTask, payload: dict[str, Any], *, yes: bool) -> str:
@@ -439,10 +475,116 @@ def _submit_job(session: Session, prepared: PreparedTask, payload: dict[str, Any
     return accepted["EnsembleID"]
 
 
+def _build_request(session: Session, options: RunOptions, began_at: float) -> RunRequest:
+    """Read the task and its inputs on this computer. Raises ShorthandError, InvalidArgument or Refusal."""
+    feeds_stdin = _should_feed_stdin(session, options)
+    script = None
+    if not options.service and get_abilities(options.executor).uses_container_images:
+        script = ScriptRun.find(options.words, options.script_options, options.folder)
+    if script:
+        task, mappings = _build_script_task(options, script, feeds_stdin=feeds_stdin)
+    else:
+        task, mappings = _build_command_task(options, feeds_stdin=feeds_stdin)
+    inputs = TaskInputs.collect(script, options.folder, options.include, options.secrets, mappings)
+    if not (options.array or options.times) and (script or not options.is_detached):
+        for mapping in mappings:
+            mapping.require_writable()
+    placement = DeploymentOptions(
+        on=options.on,
+        own_machines=options.own_machines,
+        after=options.after,
+        queue=options.queue,
+        deadline_s=options.deadline,
+    )
+    return RunRequest(options, task, inputs, placement, placement.build_request(), began_at)
+
+
+def _build_script_task(
+    options: RunOptions, script: ScriptRun, *, feeds_stdin: bool
+) -> tuple[SingleTask, list[ResultMapping]]:
+    """Return the task of a script, and the places to which its results return."""
+    named_results = script.add_notebook_result([script.map_result(text) for text in options.results])
+    task = _build_task(options, "", options.words, named_results, feeds_stdin=feeds_stdin)
+    return task, script.map_results(options.results, task)
+
+
+def _build_command_task(options: RunOptions, *, feeds_stdin: bool) -> tuple[SingleTask, list[ResultMapping]]:
+    """Return the task of a command in an image, a sandbox or a service, and the places to which its results return."""
+    image, command = "", options.words
+    if not options.service:
+        image, command = _split_image_and_command(options.words, options.executor)
+    mappings = [ResultMapping.parse(text) for text in options.results]
+    return _build_task(options, image, command, mappings, feeds_stdin=feeds_stdin), mappings
+
+
+def _build_task(
+    options: RunOptions,
+    image: str,
+    command: Sequence[str],
+    mappings: Sequence[ResultMapping],
+    *,
+    feeds_stdin: bool,
+) -> SingleTask:
+    return SingleTask(
+        executor=options.executor,
+        image=image,
+        command=command,
+        entrypoint=_split_entrypoint(options.entrypoint),
+        pull=options.pull or "",
+        name=options.name,
+        cpu=options.cpu,
+        ram=options.memory or options.ram,
+        shm_size=options.shm_size,
+        disk=options.disk or DISK,
+        gpus=options.gpus,
+        workdir=options.workdir,
+        user=options.user,
+        stdin=feeds_stdin,
+        tty=options.tty,
+        environment=_resolve_variables(options.environment, options.env_files),
+        ports=options.ports,
+        volumes=options.volumes,
+        datasets=options.datasets,
+        has_upload=options.folder is not None,
+        results=[mapping.path for mapping in mappings],
+        fresh_results=options.fresh_results,
+        stop_timeout=options.stop_timeout,
+        move_after=options.move_after,
+        sleep_after=options.sleep_after,
+    )
+
+
+def _should_feed_stdin(session: Session, options: RunOptions) -> bool:
+    """Return whether standard input goes to the command. Tell the person if a sandbox leaves it unread."""
+    if options.is_detached or options.array or not has_input():
+        return False
+    if get_abilities(options.executor).receives_files:
+        return True
+    if is_input_ready():
+        session.output.log("standard input stays here: a sandbox gets none")
+    return False
+
+
 def _resolve_variables(assignments: tuple[str, ...], files: tuple[str, ...]) -> list[str]:
     if not (assignments or files):
         return []
     return resolve_env_options(assignments, files, os.environ)
+
+
+def _read_options(session: Session, options: RunOptions) -> RunOptions:
+    """Refuse options that do not go together. Return them with the whole command, and `tty` only if it applies."""
+    _validate_option_placement(options.service, options.executor)
+    _validate_run_kind(options)
+    # As in `exec`, piped input and output do without a terminal.
+    tty = options.tty and (
+        options.is_detached or (sys.stdin.isatty() and sys.stdout.isatty() and not session.json)
+    )
+    if tty and options.timeout is not None:
+        raise click.UsageError("--timeout cannot be used with a terminal")
+    if options.folder is not None and not get_abilities(options.executor).receives_files:
+        raise click.UsageError("--upload needs a container: a sandbox gets no files")
+    command = get_split_arguments(click.get_current_context()).command
+    return options._replace(words=(*options.words, *command), tty=tty)
 
 
 def _validate_option_placement(service: str, executor: str) -> None:
@@ -463,17 +605,35 @@ def _validate_option_placement(service: str, executor: str) -> None:
             raise click.UsageError(f"{option.opts[0]} works only with an image: {DMS} run IMAGE")
 
 
-def _validate_array_options(
-    array: ArrayOptions, results: tuple[str, ...], *, single: bool, detach: bool
-) -> None:
+def _validate_run_kind(options: RunOptions) -> None:
+    """Refuse the options that a schedule, a sleeping service, a detached run or an array cannot have."""
+    times, array = options.times, options.array
+    needs_waiting = options.remove or options.timeout is not None
+    if times and (needs_waiting or options.tty):
+        raise click.UsageError("a schedule runs while nobody waits, so it excludes --rm, --tty and --timeout")
+    if times and array is not None:
+        raise click.UsageError("an array cannot have a schedule")
+    if options.after and (times or options.service):
+        raise click.UsageError("--after excludes a schedule and --service")
+    if times and "When" not in times:
+        raise click.UsageError("say when it runs, with --schedule or --every")
+    if options.sleep_after and (times or array is not None or needs_waiting):
+        raise click.UsageError("--sleep-after excludes a schedule, an array, --rm and --timeout")
+    if options.is_detached and needs_waiting:
+        raise click.UsageError("--detach does not wait for the end, so it excludes --rm and --timeout")
+    if array is not None:
+        _validate_array_options(options, array)
+
+
+def _validate_array_options(options: RunOptions, array: ArrayOptions) -> None:
     """Refuse the options that only a single command can have."""
-    if single:
+    if options.service or options.tty:
         raise click.UsageError("an array excludes --service and --tty")
-    if any(":" in text for text in results):
+    if any(":" in text for text in options.results):
         raise click.UsageError(
             "each task has a folder for its results: write --results PATH, and --into FOLDER"
         )
-    if detach and array.into:
+    if options.is_detached and array.into:
         raise click.UsageError(
             f"--detach does not wait, so it excludes --into; {DMS} deployments array wait --into fetches later"
         )
