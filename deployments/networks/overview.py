@@ -1,4 +1,4 @@
-"""A deployment's private network as people see it: its names, its machines, and the ways between them."""
+"""A deployment's private network as people see it: its names, its machines, and the links between them."""
 
 from collections.abc import Iterator, Mapping
 from ipaddress import IPv4Address
@@ -143,7 +143,7 @@ def _iter_names(plan: NetworkPlan, machine_names: Mapping[str, str]) -> Iterator
 def _iter_links(
     subnet: Subnet, members: list[NetworkMember], machine_names: Mapping[str, str]
 ) -> Iterator[NetworkLink]:
-    """Yield the way of each two machines that share a network. An outage outweighs a report, which may be old."""
+    """Yield the link of each pair of machines that share a network. An outage outweighs a report, which may be old."""
     seen = {(key, link.to): link for key, report in subnet.parsed_reports.items() for link in report.links}
     down = {frozenset((outage.left, outage.right)): outage.since for outage in subnet.outages}
     relays = {frozenset((relay.left, relay.right)): relay.by for relay in subnet.parsed_plan.relays}

@@ -26,7 +26,7 @@ NAMES_SHOWN: Final = 500
 @require_safe
 @login_required
 def network(request: HttpRequest, pk: str) -> HttpResponse:
-    """Show the names, machines and ways of the private network, and the computers in it."""
+    """Show the names, machines and links of the private network, and the computers in it."""
     head = load_deployment_header(request, pk, "network")
     deployment = head.deployment
     clients = (

@@ -124,7 +124,7 @@ class EnsembleDiagram:
     """The nodes and edges of an ensemble, drawn once for wide windows and once for narrow ones."""
 
     vertices: tuple[Vertex, ...]
-    ways: tuple[GraphEdge, ...]
+    edges: tuple[GraphEdge, ...]
     wide: Drawing
     narrow: Drawing
 

@@ -262,7 +262,7 @@ class Mesh:
             list(pool.map(lambda side: self.apply_at(side, plan), self.sides))
 
     def ways(self, one: Side, other: Side) -> set[Way]:
-        """Return what two sides have last reported about the way between them."""
+        """Return what two sides have last reported about the link between them."""
         return {
             next((link.way for link in side.report.links if link.to == far.id), Way.NONE)
             for side, far in ((one, other), (other, one))

@@ -35,8 +35,8 @@ from tests.support.services import wait_for
 from tests.support.site import Site
 
 UP_TIMEOUT_S = 300.0
-# All sites share this machine: who is late with a bid, or with measuring a way, is waited for. A window still closes as
-# soon as everybody has answered.
+# All sites share this machine: who is late with a bid, or with measuring a link, is waited for. A window still closes
+# as soon as everybody has answered.
 PATIENT = {
     "DMS_BID_WINDOW_S": "15",
     "DMS_BID_QUIET_S": "10",

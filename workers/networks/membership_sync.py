@@ -142,7 +142,7 @@ def _list_host_addresses(node: Node) -> Iterator[IPv4Address]:
 
 
 def _lacks_link(plan: NetworkPlan, report: Report) -> bool:
-    """Say whether the node has no way yet to another machine that has a router."""
+    """Say whether the node has no link yet to another machine that has a router."""
     linked = {link.to for link in report.links if link.way is not Way.NONE}
     others = {member.id for member in plan.members if member.public_key and not member.via} - {report.member}
     return bool(report.public_key and others - linked)

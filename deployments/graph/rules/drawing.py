@@ -116,7 +116,7 @@ class Box:
 class Curve:
     """The curve of an edge: an SVG path along `points`, and the position of its label."""
 
-    way: GraphEdge
+    edge: GraphEdge
     path: str
     points: tuple[Point, ...]
     label: str

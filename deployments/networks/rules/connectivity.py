@@ -1,4 +1,4 @@
-"""The ways between members: where each is reached, which pairs have none, and who relays for these."""
+"""The links between members: where each is reached, which pairs have none, and who relays for these."""
 
 from collections.abc import Iterable
 from datetime import datetime
@@ -42,7 +42,7 @@ class MeshConnectivity:
         return tuple(dict.fromkeys(filter(can_be_dialled, (*named, *seen))))[:ENDPOINTS_MAX]
 
     def detect_outages(self, before: Iterable[Outage], now: datetime) -> tuple[Outage, ...]:
-        """Return the pairs that have no way. A machine that is gone cannot take its last report back."""
+        """Return the pairs that have no link. A machine that is gone cannot take its last report back."""
         previous = {(outage.left, outage.right): outage for outage in before}
         return tuple(
             previous.get((left, right)) or Outage(left=left, right=right, since=now)
@@ -53,7 +53,7 @@ class MeshConnectivity:
     def choose_relays(
         self, before: Iterable[Relay], outages: Iterable[Outage], now: datetime
     ) -> tuple[Relay, ...]:
-        """Return the relays. One stays until its pair has a direct way, or it does not reach both any more."""
+        """Return the relays. One stays until its pair has a direct link, or it does not reach both any more."""
         relays = {
             (relay.left, relay.right): relay
             for relay in before

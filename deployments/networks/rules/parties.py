@@ -56,7 +56,7 @@ class NetworkParty:
 
 
 class Outage(WireValue):
-    """Two members without a way to each other. `left` has the lower id."""
+    """Two members without a link to each other. `left` has the lower id."""
 
     left: str
     right: str

@@ -156,7 +156,7 @@ def parse_router_status(line: str) -> RouterStatus:
 
 
 def compute_peer_links(layout: RouterLayout, status: RouterStatus) -> tuple[Link, ...]:
-    """Return the way to each peer."""
+    """Return the link to each peer."""
     tunnelled = [network for peer in layout.peers for network in peer.ranges]
     peer_links = []
     for peer in layout.peers:

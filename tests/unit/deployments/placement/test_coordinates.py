@@ -100,12 +100,12 @@ def test_bidder_with_false_nearby_coordinates_does_not_win_unmeasured() -> None:
         bids("m", 1, BERLIN, 2),
     )
 
-    def way(other: PricedBid, rtt_ms: float | None) -> dict[str, Any]:
+    def measure_link(other: PricedBid, rtt_ms: float | None) -> dict[str, Any]:
         return {"source": str(here.node.pk), "target": str(other.node.pk), "rtt_ms": rtt_ms}
 
-    # The far one's way is said to be quicker than light, the liar's was never measured.
+    # The far one's link is said to be quicker than light, the liar's was never measured.
     problem = build_placement_problem(
-        ENSEMBLE, ["n", "m"], [here, far, near, liar], [way(far, 1.0), way(near, 20.0)]
+        ENSEMBLE, ["n", "m"], [here, far, near, liar], [measure_link(far, 1.0), measure_link(near, 20.0)]
     )
     placement = solve_within_time_limit(problem)
     assert placement.providers["m"] == str(near.node.pk)

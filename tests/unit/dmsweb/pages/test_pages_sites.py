@@ -226,7 +226,7 @@ def test_a_spread_deployment_is_listed_with_its_nodes(spread: SpreadDeployment) 
 
 
 @pytest.mark.parametrize(
-    ("way", "state", "label"),
+    ("edge", "state", "label"),
     [
         (GraphEdge(1, "a", "b", 10, 0, 3.1), "kept", "3.1 of 10 ms"),
         (GraphEdge(1, "a", "b", 10, 0, 9.4), "near", "9.4 of 10 ms"),
@@ -238,12 +238,12 @@ def test_a_spread_deployment_is_listed_with_its_nodes(spread: SpreadDeployment) 
         (GraphEdge(1, "a", "b", 0, 100, 0.0, "", math.inf), "kept", "≥ 100 Kbit/s"),
     ],
 )
-def test_graph_edge_has_the_expected_state_and_label(way: GraphEdge, state: str, label: str) -> None:
-    assert (way.state, way.label) == (state, label)
+def test_graph_edge_has_the_expected_state_and_label(edge: GraphEdge, state: str, label: str) -> None:
+    assert (edge.state, edge.label) == (state, label)
 
 
 def along(first: Curve, second: Curve) -> bool:
-    """Whether two ways lie on each other anywhere, so that nobody could tell which goes where."""
+    """Whether two curves lie on each other anywhere, so that nobody could tell which goes where."""
     for (a, b), (c, d) in itertools.product(
         itertools.pairwise(first.points), itertools.pairwise(second.points)
     ):
@@ -263,8 +263,8 @@ def test_twenty_nodes_and_their_edges_do_not_overlap(columns: int, seed: int) ->
         for number in range(20)
     ]
     chance = random.Random(seed)
-    ways = [GraphEdge(number, f"n{number % 20}", f"n{chance.randrange(20)}", 10) for number in range(30)]
-    drawn = draw_ensemble_graph(vertices, ways, columns=columns, box_width=168)
+    edges = [GraphEdge(number, f"n{number % 20}", f"n{chance.randrange(20)}", 10) for number in range(30)]
+    drawn = draw_ensemble_graph(vertices, edges, columns=columns, box_width=168)
     for one in drawn.boxes:
         assert one.x >= 0 and one.x + drawn.box_width <= drawn.width
         assert one.y >= 0 and one.y + drawn.box_height <= drawn.height
@@ -291,7 +291,7 @@ def test_twenty_nodes_and_their_edges_do_not_overlap(columns: int, seed: int) ->
     for first, second in itertools.combinations(drawn.curves, 2):
         assert not along(first, second), (first.label, second.label)
     assert {curve.label for curve in drawn.curves} == {
-        str(way.number) for way in ways if way.source != way.target
+        str(edge.number) for edge in edges if edge.source != edge.target
     }
 
 

@@ -1,4 +1,4 @@
-"""Which of a site's addresses is asked how far and how wide the way to it is."""
+"""Which of a site's addresses is used to measure the latency and bandwidth of the link to it."""
 
 import threading
 from collections.abc import Iterator
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.django_db(databases=["default", "nonces"])
 
 
 class Wide(FakeSite):
-    """A way that can be measured."""
+    """A transport whose link can be measured."""
 
     def measure_bandwidth_kbps(self, address: str, timeout_s: float) -> float:
         return 1_000.0 if address.startswith("http") else 1.0

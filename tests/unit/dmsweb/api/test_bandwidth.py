@@ -1,4 +1,4 @@
-"""How wide a way is: bytes are sent for a while to a site that counts them. Over real connections."""
+"""A link's bandwidth: bytes are sent for a while to a site that counts them. Over real connections."""
 
 import socket
 import threading
@@ -31,15 +31,15 @@ def site() -> Iterator[tuple[str, BandwidthProbeMiddleware]]:
 
 
 @contextmanager
-def served(widths: BandwidthProbeMiddleware) -> Iterator[tuple[str, BandwidthProbeMiddleware]]:
+def served(probe: BandwidthProbeMiddleware) -> Iterator[tuple[str, BandwidthProbeMiddleware]]:
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        server = uvicorn.Server(uvicorn.Config(BodyLimit(widths), log_level="error", lifespan="off"))
+        server = uvicorn.Server(uvicorn.Config(BodyLimit(probe), log_level="error", lifespan="off"))
         thread = threading.Thread(target=server.run, kwargs={"sockets": [listener]}, daemon=True)
         thread.start()
         # Else the first measurement would be of how long it takes to start.
         wait_for(lambda: server.started, what="the site")
         try:
-            yield f"http://127.0.0.1:{listener.getsockname()[1]}", widths
+            yield f"http://127.0.0.1:{listener.getsockname()[1]}", probe
         finally:
             server.should_exit = True
             thread.join(10)
@@ -57,7 +57,7 @@ def test_bandwidth_endpoint_counts_bytes_and_passes_other_requests_on(
 
 def test_loopback_bandwidth_is_measured_as_high(site: tuple[str, BandwidthProbeMiddleware]) -> None:
     # It is as narrow as the machine is busy: what is measured tells of both.
-    wait_for(lambda: HttpsTransport().measure_bandwidth_kbps(site[0], 30.0) > 10_000, what="a wide way")
+    wait_for(lambda: HttpsTransport().measure_bandwidth_kbps(site[0], 30.0) > 10_000, what="a high bandwidth")
 
 
 def test_measuring_a_busy_or_unsupporting_site_raises_unreachable(
