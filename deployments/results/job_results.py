@@ -95,7 +95,7 @@ class JobResults:
         except Refusal:
             if not patterns:
                 raise
-            # A site of release 0.6 cannot search, and neither can the copy of a machine that has just gone off.
+            # The copy of a machine that has just gone off cannot be searched.
             return self.list_files()
 
     def _search_path(self, patterns: tuple[str, ...], path: str) -> PathInfo | None:

@@ -6,7 +6,6 @@ from django.db import transaction
 from django.db.models import QuerySet
 
 from capabilities.rules.product import DMS
-from capabilities.rules.version import RELEASE, is_older_release
 from deployments.models import Allocation, ResultsVersion
 from deployments.results.rules.descriptions import AttemptResults
 from deployments.results.statements import ResultsAwaitSpace, ResultsAwaitUpgrade, ResultsStored
@@ -74,14 +73,13 @@ def describe_awaited_results(allocation: Allocation) -> str:
 def describe_results_obstacle(allocation: Allocation) -> str:
     """Return what keeps the results of an ended allocation from coming; empty if nothing is known."""
     peer = Peer.objects.filter(did=allocation.node.site).first() if allocation.node.site else None
+    if peer is not None and peer.release_refusal:
+        return str(ResultsAwaitUpgrade(allocation.name, allocation.node.name))
     if peer is not None and peer.state == "unreachable":
         return (
             f"the results of {allocation.name} are on {peer}, which this site cannot reach at the moment; "
             f"{DMS} doctor says why"
         )
-    notices = allocation.events.filter(kind=EventKind.NOTICE, code=ResultsAwaitUpgrade.code)
-    if peer is not None and is_older_release(peer.version, RELEASE) and (notice := notices.last()):
-        return str(notice.statement)
     return find_space_notice(allocation)
 
 

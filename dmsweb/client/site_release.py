@@ -11,7 +11,9 @@ UPGRADE_HINT = "upgrade the site, or use the client of its release"
 def fetch_older_release(session: SiteSession) -> str | None:
     """Return the site's release if its minor number is below this client's."""
     with suppress_missing_or_forbidden():
-        release = session.get("/me/").get("release", "")
+        release = session.get("/me/").get("release")
+        if release is None:
+            return "0.5 or earlier"  # these do not name their release
         if is_older_release(release, f"{RELEASE.rpartition('.')[0]}.0"):
             return release
     return None

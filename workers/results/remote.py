@@ -29,7 +29,7 @@ from deployments.results.copies import NO_SPACE, require_copy_space
 from deployments.results.reader import ResultsReader
 from deployments.results.release import require_results_destination
 from deployments.results.rules.descriptions import AttemptResults, Omission
-from deployments.results.statements import ResultsAwaitSpace, ResultsAwaitUpgrade
+from deployments.results.statements import ResultsAwaitSpace
 from deployments.results.versions import list_job_versions, record_results
 from deployments.rules import states
 from deployments.rules.events import EventKind
@@ -138,12 +138,6 @@ def request_version(allocation: Allocation, site: str) -> ResultsResponse:
     except Refusal as refusal:
         if refusal.code == "not_found":
             return ResultsResponse.from_record(AttemptResults(omissions=(GONE,)), "")
-        event = ResultsAwaitUpgrade(allocation.name, allocation.node.name)
-        since = allocation.started_at or allocation.created_at
-        if refusal.code == "unknown_behavior" and not is_on_timeline(
-            allocation.deployment, event, since=since
-        ):
-            record_timeline_event(allocation.deployment, EventKind.NOTICE, event, allocation=allocation)
         raise
     return ResultsResponse.model_validate(response.payload, extra="ignore")
 

@@ -6,7 +6,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import RELEASE, is_older_release
 
-OLDEST_RELEASE: Final = "0.6.0"
+OLDEST_RELEASE: Final = "0.7.0"
 RELEASE_TOO_OLD: Final = "release_too_old"
 
 

@@ -35,7 +35,7 @@ JOB = factories.make_allocation(
 def guest(node, other):
     Node.objects.update(executors={"docker": {"available": True, "detail": "", "hint": ""}})
     node.refresh_from_db()
-    Peer.objects.create(did=other.did, version="0.6.0")
+    Peer.objects.create(did=other.did, version="0.7.0")
     return FakeOrchestrator(other, node, factories.make_ensemble({"main": JOB}))
 
 

@@ -37,7 +37,7 @@ CONNECT = "`./dms machines connection anywhere`"
 ENDPOINT = EndpointAddress("a" * 64)
 
 
-def join_pool(here, there: FakeSite, *, version: str = "0.6.0", callback: Any = True) -> dict[str, Any]:
+def join_pool(here, there: FakeSite, *, version: str = "0.7.0", callback: Any = True) -> dict[str, Any]:
     """Join a site on another machine. `callback` is its response to the callback, or the refusal that it raises."""
 
     def answer(envelope: Envelope) -> dict[str, Any]:

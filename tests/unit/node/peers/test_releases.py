@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=
 STATUS = "/public/status"
 TOO_OLD = (
     f"there runs release 0.5.0, which cannot work with a site of release {RELEASE}: "
-    "upgrade there to 0.6.0 or later"
+    "upgrade there to 0.7.0 or later"
 )
 
 
@@ -65,17 +65,25 @@ def test_old_site_is_refused_in_both_directions(here, there):
     assert receive_from(here, there, STATUS)["detail"] == TOO_OLD
 
 
+def test_site_of_the_release_before_the_oldest_is_told_to_upgrade(here, there):
+    run_release(there, "0.6.0")
+    with pytest.raises(Refusal) as hello:
+        greet_peer(store_peer(there, ""))
+    assert hello.value.detail == TOO_OLD.replace("0.5.0", "0.6.0")
+    assert receive_from(here, there, STATUS)["detail"] == hello.value.detail
+
+
 def test_hello_of_an_old_site_is_refused_and_that_of_its_upgrade_is_not(here, there):
     store_peer(there, "")
     assert receive_from(here, there, HELLO, Time=there.now_ns(), Version="0.5.0")["detail"] == TOO_OLD
     assert list_errors(here) == [TOO_OLD]
-    assert receive_from(here, there, HELLO, Time=there.now_ns(), Version="0.6.0")["Version"] == RELEASE
+    assert receive_from(here, there, HELLO, Time=there.now_ns(), Version="0.7.0")["Version"] == RELEASE
     assert list_errors(here) == [""]
 
 
 @pytest.mark.parametrize("stored", ["0.5.0", ""])
 def test_stored_release_does_not_refuse_a_site_that_has_been_upgraded(here, there, stored):
-    run_release(there, "0.6.0")
+    run_release(there, "0.7.0")
     invoke_peer(build_peer_destination(store_peer(there, stored)), STATUS, None)
     assert there.seen[-1].behavior == STATUS
     store_peer(there, stored)
@@ -87,6 +95,6 @@ def test_old_site_is_refused_at_join_and_uses_the_same_link_after_its_upgrade(he
     run_release(there, "0.5.0")
     assert get_problem_code(accept_invitation(here, link, there)) == RELEASE_TOO_OLD
     assert list_errors(here) == [TOO_OLD]
-    run_release(there, "0.6.0")
+    run_release(there, "0.7.0")
     assert "Token" in accept_invitation(here, link, there)
     assert list_errors(here) == [""]

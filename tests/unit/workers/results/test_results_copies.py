@@ -122,7 +122,7 @@ def job(here, there, row, tmp_path, monkeypatch):
         upsert_peer(
             there.record(addresses=[f"http://127.0.0.1:{listener.getsockname()[1]}"]), Peer.Via.JOINED
         )
-        Peer.objects.update(version="0.6.0")
+        Peer.objects.update(version="0.7.0")
         thread = threading.Thread(target=server.run, args=([listener],))
         thread.start()
         yield SimpleNamespace(row=row, out=out, executor=executor, sent=sent, store=store)
