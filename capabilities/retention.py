@@ -2,7 +2,7 @@
 
 An hourly sweep deletes in short transactions, oldest rows first, so that other writers wait only briefly. If it is
 killed, the next sweep continues. SQLite reuses the freed space: the file keeps the size of its busiest time and does
-not grow with age.
+not grow with age. To shrink it, stop the site and run SQLite's `VACUUM`.
 """
 
 import logging

@@ -10,7 +10,6 @@ from devtools.references.ensemble import ensemble_page
 from devtools.references.environment import environment_page
 from devtools.references.limits import internal_limits_page, limits_page
 from devtools.references.notices import notices_page
-from devtools.references.retention import render_tables_page
 from devtools.references.upgrade import insert_upgrade_steps
 
 
@@ -24,7 +23,6 @@ def references() -> dict[str, str]:
         "docs/reference/numeric-limits.md": limits_page(),
         "docs/reference/notification-types.md": notices_page(),
         "docs/development/internal-limits.md": internal_limits_page(),
-        "docs/development/tables.md": render_tables_page(),
         "docs/ensemble.schema.json": json.dumps(ensemble_schema(), indent=2) + "\n",
         CHANGELOG.name: insert_upgrade_steps(CHANGELOG.read_text(encoding="utf-8")),
     }

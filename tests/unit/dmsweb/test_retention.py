@@ -1,7 +1,11 @@
 """Every table has a rule, the rules say the truth, and thirty days of a busy site stay bounded."""
 
+import ast
+import inspect
 import re
 from datetime import datetime, timedelta
+from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -29,7 +33,6 @@ from deployments.models import (
 from deployments.removal.services import purge_deleted_deployments
 from deployments.rules import states
 from deployments.transfers.incoming import prune_incoming_copies
-from devtools.references.retention import list_rule_settings
 from devtools.references.tables import amount
 from node.models import NodeEvent
 from tests.support.deployments import factories
@@ -86,14 +89,19 @@ def test_retention_rules_name_only_existing_tables() -> None:
             assert of(rule.parent)
 
 
-def test_docs_describe_every_retention_rule() -> None:
-    text = (Path(settings.BASE_DIR) / "docs/development/tables.md").read_text()
-    missing = [
-        rule.model
-        for rule in iter_retention_rules()
-        if not isinstance(rule, KeepForeverRule) and f"`{rule.model}`" not in text
+def list_rule_settings() -> set[str]:
+    """Return the fields of `Numbers` that the retention rules read. Only their source has these names."""
+    sources = [
+        inspect.getsource(rule.by) for rule in iter_retention_rules() if isinstance(rule, CustomSweepRule)
     ]
-    assert not missing
+    for config in apps.get_app_configs():
+        if find_spec(name := f"{config.name}.retention"):
+            sources += [
+                ast.unparse(node)
+                for node in ast.walk(ast.parse(inspect.getsource(import_module(name))))
+                if isinstance(node, ast.Call) and any(keyword.arg == "why" for keyword in node.keywords)
+            ]
+    return set(re.findall(r"NUMBERS\.(\w+)", "\n".join(sources)))
 
 
 def read_deletion_table() -> list[list[str]]:
