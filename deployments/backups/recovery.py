@@ -1,6 +1,10 @@
 """Opens the restores of a recovery, gives them up, or lets them take the place of the lost machine's volumes.
 
 The caller holds the lock of the deployment's row; only `discard_orphaned_recoveries` takes it by itself.
+
+The lost volumes remain the valid ones until all restores are done. A single step then locks the lost node, renames the
+rows of its volumes, and lets the new instances run. When the lost node returns, it renames the folders before anything
+opens a volume.
 """
 
 from collections.abc import Sequence

@@ -1,4 +1,7 @@
-"""Measurements for an ensemble's edges: latency and bandwidth between the sites that bid."""
+"""Measurements for an ensemble's edges: latency and bandwidth between the sites that bid.
+
+An unmeasured link satisfies no edge, so the two sites of an edge must know each other.
+"""
 
 import functools
 import logging

@@ -1,6 +1,12 @@
 """The deadlines that follow progress, and the time limits after a restart of this site's worker.
 
 The limit after a restart counts from the event that the worker writes when it starts, so all processes agree on it.
+
+At that limit, a Committing or Provisioning deployment is released, and starts a new bidding round within its old
+deadline. Tasks that have completed then run again.
+
+A changed text of work in a start is an *advance*, and renews the deadline. So a new step of a start only has to call
+`request.progress` with a text that changes while the step advances, and stays the same while it does not.
 """
 
 from datetime import datetime, timedelta

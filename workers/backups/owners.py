@@ -1,6 +1,7 @@
 """The owners and modes of files on a site without root, where restic reads and writes every file as the site's user.
 
-Such a site saves the folder NOTED. It has the volume as FILES, and beside it the list OWNERS, a line of JSON a name.
+Such a site saves the volume as `.noted/files`, and beside it `.noted/owners`, with a line of JSON for each name. Sites
+with and without root can restore each other's backups.
 """
 
 import json

@@ -1,4 +1,11 @@
-"""Does the steps of a start that can fail in advance, while the instance being replaced still runs."""
+"""Does the steps of a start that can fail in advance, while the instance being replaced still runs.
+
+Three problems appear only at the start: a port that another program uses, a missing device, and a missing command that
+a mount or a provisioning script should have supplied.
+
+A failed preparation is recorded as an attempt that did not start. The output of a build begins the first attempt's
+log.
+"""
 
 from functools import partial
 

@@ -3,6 +3,9 @@
 The commands are `ledger-cli key -o FILE -a ACCOUNT` and `ledger-cli sign -o FILE -a ACCOUNT HEX`. The program writes
 the device's answer into FILE: the public key, or r and s of an Ethereum personal message. The answer is checked: a key
 must be a point of the curve and match the address, and a signature must be valid for the key.
+
+    key    {"key": HEX, "address": HEX}              the key has 33 or 65 bytes, and the address is optional
+    sign   {"ecdsa": {"v": N, "r": HEX, "s": HEX}}   the wrapper `ecdsa` is optional
 """
 
 import os

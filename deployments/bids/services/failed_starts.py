@@ -1,4 +1,8 @@
-"""The machines that could not start a job. The job tries others, and so do the other tasks of its array."""
+"""The machines that could not start a job. The job tries others, and so do the other tasks of its array.
+
+Only another try shows whether a failed start is the machine's fault. A launch that finds no other machine fails with
+the cause of the start.
+"""
 
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple

@@ -1,4 +1,8 @@
-"""The locked and kept versions of a job, from which the site knows its frameworks before it places the job."""
+"""The locked and kept versions of a job, from which the site knows its frameworks before it places the job.
+
+The orchestrator has to compare them with the cards in each bid, because a provider gets the files only after its
+commit.
+"""
 
 import posixpath
 from collections.abc import Sequence

@@ -1,4 +1,8 @@
-"""The preferences and contracts of a node's owner, checked against a bid request."""
+"""The preferences and contracts of a node's owner, checked against a bid request.
+
+`owner_percent` is checked for a bid, and not again at its commit. So two deployments that start at the same time can
+exceed it together.
+"""
 
 from dataclasses import replace
 

@@ -2,6 +2,10 @@
 
 Each site keeps a copy and sends it whole after a change. Copies only gain signatures and acts, so their order of
 arrival does not matter.
+
+Both sites sign `dms-contract-` or `dms-statement-`, followed by the body as canonical JSON. The signature of an act
+covers the same bytes, followed by the act with an empty signature. A site answers an outdated copy with its own, which
+brings the other site up to date after a restore from a backup.
 """
 
 import base64

@@ -3,6 +3,14 @@
 * One with a kept container cannot leave its machine. `placement` keeps requesting bids from that machine.
 * A job with results is resumed by its provider (`deployments.engine.unattended`). Meanwhile `placement` looks for
   capacity elsewhere, and a successor there starts only once the provider has confirmed that it gives the job up.
+
+A job with `resume: unattended` changes machines in these steps:
+
+1. The provider pauses it, but does not end its part, and tries to resume it at each sweep.
+2. The orchestrator marks it as paused, but keeps sending `run`. A report with a later attempt ends the pause.
+3. Once its checkpoint is made, the allocation counts as missing, and other machines are asked for bids.
+4. When a successor is prepared, the paused instance is retired. It blocks the successor until the provider has reached
+   that generation (`may_be_resumed`). If the provider has resumed it meanwhile, the checkpoint becomes due again.
 """
 
 from collections.abc import Iterator

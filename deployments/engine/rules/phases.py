@@ -1,4 +1,4 @@
-"""Derives the phase of an instance from its desired state and reported status. See docs/development/engine.md."""
+"""Derives the phase of an instance from its desired state and reported status."""
 
 from enum import StrEnum
 from typing import Final
@@ -9,18 +9,18 @@ from deployments.rules.states import Desired
 class Phase(StrEnum):
     """The stage of an instance's life cycle."""
 
-    HELD = "held"
-    STANDING_BY = "standing by"
-    ABORTED = "aborted"
-    BESIDE = "beside"
-    ENDED_BESIDE = "ended beside"
-    SERVING = "serving"
-    ENDED = "ended"
-    RESUMING = "resuming"
+    HELD = "held"  # it has only reserved its capacity
+    STANDING_BY = "standing by"  # it is being prepared, or waits for its turn
+    ABORTED = "aborted"  # its commit was refused, its preparation failed, or its machine was lost
+    BESIDE = "beside"  # it runs beside the current instance, which it will replace
+    ENDED_BESIDE = "ended beside"  # it ended before it became current
+    SERVING = "serving"  # it is current, and is starting, running or waiting for a restart
+    ENDED = "ended"  # it has completed or failed, and is not restarted
+    RESUMING = "resuming"  # it has ended, and is to start again at a user's request
     STOPPING = "stopping"
-    STOPPED = "stopped"
-    RETIRING = "retiring"
-    RETIRED = "retired"
+    STOPPED = "stopped"  # it stays assigned to its node
+    RETIRING = "retiring"  # it still holds its capacity
+    RETIRED = "retired"  # it remains only as history
 
 
 # For each desired state: the phase while the instance is live, and the phase after it has ended.

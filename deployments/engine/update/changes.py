@@ -63,6 +63,7 @@ def start_version_change(
     previous_id, base_round = deployment.version_id, deployment.attempt
     if deployment.update_id is not None:
         current_update = deployment.updates.get(pk=deployment.update_id)
+        # A rollback of the new update returns to the version before both.
         previous_id, base_round = current_update.previous_id, current_update.round
         # An update that is rolling back ends as undone or cancelled, so that the history still shows why.
         ending = ROLLBACK_STATES.get(UpdateState(current_update.state), UpdateState.SUPERSEDED)

@@ -3,6 +3,9 @@
 The library's server stores values and providers for anybody, for days and almost without limit. It serves twelve
 streams at a time, and a peer that opens one and stays silent keeps its place. It also ignores the prefix for the
 protocol's name. This one stores nothing, makes room for new streams, and uses the protocol name of the original.
+
+Anybody can fill the DHT with fake hosts. The site then still dials its known sites, its bootstrap sites and the local
+network.
 """
 
 from collections import Counter
