@@ -10,7 +10,7 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.behavior_commands import Cells, call_and_print_table
-from dmsweb.cli.common.progress import TransferProgress
+from dmsweb.cli.common.output import TransferProgress
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.volumes.volume import volume, volume_selector_options
 from dmsweb.client import answers

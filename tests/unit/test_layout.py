@@ -16,11 +16,15 @@ ENGINE = re.compile(r"deployments\.engine\b")
 BUILT_ON_ENGINE = re.compile(r"deployments\.(engine|updates|moves|schedules|sleep|scaling)\b")
 
 
+def read_imports(package):
+    """Return the modules of a package that each of them imports."""
+    graph = grimp.build_graph(package, exclude_type_checking_imports=True, cache_dir=None)
+    return {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
+
+
 @pytest.fixture(scope="module")
 def imports():
-    """The modules of `deployments` that each of them imports."""
-    graph = grimp.build_graph("deployments", exclude_type_checking_imports=True, cache_dir=None)
-    return {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
+    return read_imports("deployments")
 
 
 def list_importers(imports, pattern):
@@ -46,8 +50,10 @@ def test_unit_test_folders_mirror_source_folders(room):
     assert {str(folder) for folder in folders if not (ROOT / room / folder).is_dir()} == set()
 
 
-def test_deployments_package_has_no_import_cycle(imports):
-    assert list(TopologicalSorter(imports).static_order())  # it raises an error with a circle
+@pytest.mark.parametrize("package", SOURCE_PACKAGES)
+def test_package_has_no_import_cycle(package):
+    """Lazy imports and those inside functions count. The import linter excludes cycles between packages."""
+    assert list(TopologicalSorter(read_imports(package)).static_order())  # it raises an error with a circle
 
 
 def test_only_entry_points_import_entry_points(imports):

@@ -13,13 +13,14 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.cli.arrays.options import ArrayOptions
 from dmsweb.cli.arrays.queries import build_tasks_table
 from dmsweb.cli.common.output import (
+    ERASE,
     EXIT_DONE,
     EXIT_FAILED,
     EXIT_TIMED_OUT,
+    LOG_EVERY_S,
     Output,
     replace_control_characters,
 )
-from dmsweb.cli.common.progress import ERASE, LOG_EVERY_S
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.costs.price import create_submitter
 from dmsweb.cli.run.watch import EXIT_INTERRUPTED

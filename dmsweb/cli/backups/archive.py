@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Any
 
 import click
-lazy import django
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
@@ -17,6 +16,7 @@ from dmsweb.cli.backups.repository import (
     format_utc_minute,
     prompt_for_secret,
     read_backup_credentials,
+    set_up_django_for_site,
 )
 from dmsweb.cli.common.output import EXIT_FAILED, Output, build_table
 from dmsweb.cli.common.session import Session, cli_command
@@ -174,14 +174,3 @@ def _describe_exclusions(left_out: list[BackupOmission]) -> list[str]:
         rest = f" and {more} more, which --json lists" if more > 0 else ""
         lines.append(f"  {exclusion['what']}" + (f" ({paths}{rest})" if paths else ""))
     return lines
-
-
-def set_up_django_for_site(session: Session) -> None:
-    """Set up Django for the home. Refuse a home without a site, in which Django would create secrets."""
-    if not session.home.path("secrets").is_dir():
-        raise Refusal(
-            "not_found", f"there is no site in {session.home.root}", status=404, hint="name it with --home"
-        )
-    os.environ["DMS_HOME"] = str(session.home.root)
-    os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
-    django.setup()

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import click
+lazy import django
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
@@ -16,7 +17,6 @@ from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.cli.common.text_files import TEXT_FILE, read_text
 from dmsweb.client import answers
 from node.backups.rules.run_kinds import format_run_kind
-lazy from dmsweb.cli.backups.archive import set_up_django_for_site
 lazy from node.backups.selectors import require_backup_repository, unseal_repository_location
 
 STATUS: Final = "/dms/backup/status"
@@ -223,3 +223,14 @@ def _follow_backup_run(session: Session, run: answers.BackupRunItem, detach: boo
     session.show(run, render)
     if run["Faults"]:
         session.exit(EXIT_FAILED)
+
+
+def set_up_django_for_site(session: Session) -> None:
+    """Set up Django for the home. Refuse a home without a site, in which Django would create secrets."""
+    if not session.home.path("secrets").is_dir():
+        raise Refusal(
+            "not_found", f"there is no site in {session.home.root}", status=404, hint="name it with --home"
+        )
+    os.environ["DMS_HOME"] = str(session.home.root)
+    os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
+    django.setup()

@@ -5,9 +5,12 @@ import os
 import re
 import sys
 import textwrap
+import threading
+import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
+from types import TracebackType
+from typing import Any, Self
 
 lazy from rich import box
 lazy from rich.console import Console
@@ -16,7 +19,6 @@ lazy from rich.text import Text
 
 from deployments.statements.groups import format_subject
 from dmsweb.cli.common.listing import WIDTH, fit_rows_to_width
-lazy from dmsweb.cli.common.progress import TransferProgress
 
 EXIT_DONE = 0
 EXIT_FAILED = 1
@@ -25,6 +27,9 @@ EXIT_TIMED_OUT = 3
 EXIT_UNKNOWN = 4
 EXIT_DMS_ERROR = 125  # of `run` and `exec`: dms has failed, not the command
 NOTHING = "(none)"
+MIB = 1 << 20
+LOG_EVERY_S, SHOW_EVERY_S = 10.0, 0.2
+ERASE = "\r\x1b[K"
 
 # Names and messages may come from other sites and must not control the terminal.
 _CONTROL = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f]")
@@ -210,3 +215,45 @@ class LogSanitizer:
             start = max(len(data) - HELD_MAX, 0) + cut.start()
             data, self._held = data[:start], data[start:]
         return _SEQUENCE.sub(lambda match: match[1] or b"", data.replace(b"\r\n", b"\n"))
+
+
+class TransferProgress:
+    """Shows how far a transfer is: on one line of a terminal that changes, elsewhere as a message every ten seconds.
+
+    It counts bytes, also from several threads. `total` is 0 if nobody knows it.
+    """
+
+    def __init__(self, output: Output, label: str, total: int = 0) -> None:
+        self.done = 0
+        self._output = output
+        self._label = label
+        self._total = total
+        self._lock = threading.Lock()
+        self._is_terminal = sys.stderr.isatty()
+        self._next_report_at = time.monotonic() + (SHOW_EVERY_S if self._is_terminal else LOG_EVERY_S)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if self._is_terminal:
+            sys.stderr.write(ERASE)
+            sys.stderr.flush()
+
+    def add(self, size: int) -> None:
+        """Count bytes that have arrived."""
+        with self._lock:
+            self.done += size
+            now = time.monotonic()
+            if now < self._next_report_at:
+                return
+            self._next_report_at = now + (SHOW_EVERY_S if self._is_terminal else LOG_EVERY_S)
+            of = f" of {self._total / MIB:.1f}" if self._total else ""
+            text = f"{self._label}: {self.done / MIB:.1f}{of} MiB"
+            if self._is_terminal:
+                sys.stderr.write(f"{ERASE}{replace_control_characters(text)}")
+                sys.stderr.flush()
+            else:
+                self._output.log(text)

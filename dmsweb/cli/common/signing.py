@@ -20,8 +20,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.token.rules.tokens import Token, TokenList
 from dmsweb.cli.common.machine_names import fetch_machine_did
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.permissions.key import load_keystore_signer
-from dmsweb.cli.permissions.key_ledger import load_hardware_wallet_key
+from dmsweb.cli.permissions.key import load_hardware_wallet_key, load_keystore_signer
 from node.actors.rules.envelope import Envelope, compose_envelope
 from node.actors.rules.handle import Handle
 from node.peers.rules.addresses import validate_site_url

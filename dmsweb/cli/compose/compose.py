@@ -28,12 +28,8 @@ from dmsweb.cli.compose.up import up
 from dmsweb.cli.compose.verbs import version
 from dmsweb.cli.deployments.control import grace_option, restart, start, stop
 from dmsweb.cli.deployments.overview import ls
-from dmsweb.cli.deployments.project import (
-    PROJECT,
-    ProjectOptions,
-    get_project_options,
-    resolve_deployment_name,
-)
+from dmsweb.cli.deployments.project import resolve_deployment_name, resolve_project_deployment_name
+from dmsweb.cli.deployments.project_options import PROJECT, ProjectOptions, get_project_options
 from dmsweb.cli.deployments.services import ps, resolve_replica_names
 from dmsweb.cli.exec.execute import execute
 from dmsweb.cli.files.folder_option import include_option
@@ -73,7 +69,7 @@ def compose(
     session = ctx.ensure_object(Session)
     apply_global_options(session, options)
     ctx.meta[PROJECT] = project = ProjectOptions(files, name, profiles, env_files, directory)
-    session.project = cache(lambda: project.resolve_name(session))
+    session.project = cache(lambda: resolve_project_deployment_name(session, project))
 
 
 for _same in (up, ps, ls, logs, execute, stop, start, restart, scale, port, top, config, version):

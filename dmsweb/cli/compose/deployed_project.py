@@ -8,12 +8,8 @@ import click
 from capabilities.rules.product import DMS
 from dmsweb.cli.common.impact import confirm
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployments.project import (
-    PROJECT,
-    find_own_deployment,
-    get_project_options,
-    resolve_deployment_name,
-)
+from dmsweb.cli.deployments.project import find_own_deployment, load_project_outline, resolve_deployment_name
+from dmsweb.cli.deployments.project_options import PROJECT, get_project_options
 from dmsweb.client.instances import UNENDED, fetch_instances, format_full_name
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 lazy from deployments.compose.naming import derive_allocation_name
@@ -24,7 +20,8 @@ class DeployedProject:
 
     def __init__(self, session: Session) -> None:
         self._session, self._project = session, get_project_options()
-        self._outline, name = self._project.load_outline(session), resolve_deployment_name(session, "")
+        self._outline = load_project_outline(session, self._project)
+        name = resolve_deployment_name(session, "")
         self._document = find_own_deployment(session, name)
         self._specs = list(self._document["ensemble"]["V1"]["allocations"].items()) if self._document else []
         self._prefix = self._project.name.rpartition("/")[2].lower()

@@ -9,7 +9,8 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.command_line import END_OF_OPTIONS, invoke_command
 from dmsweb.cli.common.session import Session, cli_command
-from dmsweb.cli.deployments.project import get_project_options, resolve_deployment_name
+from dmsweb.cli.deployments.project import load_project_outline, resolve_deployment_name
+from dmsweb.cli.deployments.project_options import get_project_options
 from dmsweb.client.instances import fetch_instances, filter_instances_by_name, format_full_name
 lazy from deployments.ensemble.text.tree import tree_to_json
 lazy from dmsweb.cli.deployments.source import SourceOptions, load_ensemble_text
@@ -35,7 +36,7 @@ def config(session: Session, section: str | None, quiet: bool) -> None:
     load_ensemble_text(
         session, SourceOptions(project.files, project.profiles, project.env_files), Uploads(), strict=False
     )
-    outline = project.load_outline(session)
+    outline = load_project_outline(session, project)
     model: dict[str, Any] = tree_to_json(outline.tree) if outline.tree else {}
     model = {"name": project.name or outline.name} | {
         key: value for key, value in model.items() if key != "name"

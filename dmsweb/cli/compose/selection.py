@@ -18,7 +18,7 @@ from deployments.ensemble.text.editing import (
 from deployments.ensemble.text.partial_update import include_dependencies, merge_selected_services
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.compose.deployed_project import DeployedProject
-from dmsweb.cli.deployments.project import get_project_options
+from dmsweb.cli.deployments.project_options import get_project_options
 from dmsweb.cli.deployments.source import SourceOptions, load_ensemble_text
 from dmsweb.client.uploads.uploads import Uploads
 

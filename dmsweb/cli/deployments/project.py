@@ -4,7 +4,6 @@ import os
 import re
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -15,6 +14,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.compose.file_names import DOTENV, NAMES
 from dmsweb.cli.common.completion import complete_deployment_names
 from dmsweb.cli.common.session import Session
+from dmsweb.cli.deployments.project_options import ProjectOptions
 from dmsweb.client import answers
 from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 lazy from dmsweb.cli.deployments.source import SourceOptions, find_project_outline
@@ -22,46 +22,23 @@ lazy from dmsweb.cli.deployments.source import SourceOptions, find_project_outli
 if TYPE_CHECKING:
     from deployments.compose.translation import ProjectOutline
 
-PROJECT = "compose project"  # its key in the `meta` of click
 ID_LENGTH = 64
 _ID = re.compile(r"[0-9a-f]{8,64}")
 
 deployment_argument = click.argument("deployment", default="", shell_complete=complete_deployment_names)
 
 
-@dataclass(frozen=True, slots=True)
-class ProjectOptions:
-    """The options that stand between `compose` and its verb, and what the verb has learned about the deployment.
-
-    `prefix` is the name with which its volumes begin, unless its files say that. `staying` are deployed services of
-    other profiles.
-    """
-
-    files: tuple[str, ...] = ()
-    name: str = ""
-    profiles: tuple[str, ...] = ()
-    env_files: tuple[str, ...] = ()
-    directory: Path | None = None
-    prefix: str = ""
-    staying: tuple[str, ...] = ()
-
-    def resolve_name(self, session: Session) -> str:
-        """Return the name of the project's deployment."""
-        return self.name or self.load_outline(session).name
-
-    def load_outline(self, session: Session) -> ProjectOutline:
-        """Return the name and the services that its files have."""
-        outline = find_project_outline(session, SourceOptions(self.files, self.profiles, self.env_files))
-        if outline is None:
-            raise click.UsageError(f"this folder has no compose file; name one: {DMS} compose -f FILE")
-        return outline
+def resolve_project_deployment_name(session: Session, project: ProjectOptions) -> str:
+    """Return the name of the project's deployment."""
+    return project.name or load_project_outline(session, project).name
 
 
-def get_project_options() -> ProjectOptions:
-    """Return the options of the `compose` that runs this verb; empty ones without it."""
-    ctx = click.get_current_context(silent=True)
-    options: ProjectOptions = ctx.meta.get(PROJECT, ProjectOptions()) if ctx else ProjectOptions()
-    return options
+def load_project_outline(session: Session, project: ProjectOptions) -> ProjectOutline:
+    """Return the name and the services that the project's files have."""
+    outline = find_project_outline(session, SourceOptions(project.files, project.profiles, project.env_files))
+    if outline is None:
+        raise click.UsageError(f"this folder has no compose file; name one: {DMS} compose -f FILE")
+    return outline
 
 
 def resolve_deployment_name(session: Session, deployment: str) -> str:

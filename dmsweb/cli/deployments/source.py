@@ -12,7 +12,7 @@ from deployments.ensemble.parse import parse_ensemble
 from deployments.formats.answers import Doubt
 from deployments.rules.names import NAME_MAX, derive_deployment_name
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployments.project import get_project_options
+from dmsweb.cli.deployments.project_options import get_project_options
 from dmsweb.cli.files.folder_option import include_option
 from dmsweb.client import answers
 from dmsweb.client.uploads.compose import ComposeFiles

@@ -1,7 +1,6 @@
 """`exec`: runs a command inside an allocation as if it were local, with a terminal, pipes and its exit code."""
 
 import os
-import shutil
 import sys
 from collections.abc import Sequence
 from typing import Any, Final
@@ -21,6 +20,7 @@ from dmsweb.cli.common.output import EXIT_DMS_ERROR
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployments.project import deployment_argument, resolve_deployment_and_services
 from dmsweb.cli.deployments.services import resolve_replica_names
+from dmsweb.cli.exec.window import get_window_size
 lazy from dmsweb.cli.exec.terminal import run_exec_session
 
 EXEC: Final = "/dms/node/allocation/exec"
@@ -170,16 +170,3 @@ def _resolve_single_allocation(session: Session, deployment: str, names: tuple[s
             f"name one service, and write -- before the command: {DMS} exec {names[0]} -- {names[1]}"
         )
     return resolve_replica_names(session, deployment, names)[0] if names else ""
-
-
-def get_window_size() -> tuple[int, int]:
-    """Return the rows and columns of this terminal, or 24 x 80 without one."""
-    for stream in (sys.stdout, sys.stdin, sys.stderr):
-        try:
-            size = os.get_terminal_size(stream.fileno())
-        except OSError, ValueError:
-            continue
-        if size.lines and size.columns:
-            return min(size.lines, 1_000), min(size.columns, 1_000)
-    fallback = shutil.get_terminal_size((80, 24))
-    return fallback.lines, fallback.columns

@@ -24,10 +24,10 @@ from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidURI
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.session import Session
+from dmsweb.cli.exec.window import get_window_size
 from dmsweb.client.errors import SiteRefusal
 from dmsweb.client.sockets import FIRST_WINDOW_BYTES, build_websocket_arguments, build_websocket_refusal
 from dmsweb.client.transport import Transport
-lazy from dmsweb.cli.exec.execute import get_window_size
 
 CHUNK_BYTES = 32_768
 DOUBLE_INTERRUPT_S = 2.0

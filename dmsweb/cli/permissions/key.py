@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from capabilities.key.rules import agent, keystore
+from capabilities.key.rules import agent, keystore, wallet_accounts
 from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import KeyType, PrivateKey, Signer
 from capabilities.key.rules.wallet_accounts import is_ledger_context
@@ -16,7 +16,7 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import build_table
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.launch.processes.members import is_site_running
-lazy from dmsweb.cli.permissions.key_ledger import load_hardware_wallet_key
+lazy from capabilities.key.rules.hardware_wallet import LedgerKey, read_wallet_key
 
 _MAX_KEY_BYTES = 16_384
 # The name of the node's own key, which a running site keeps in memory.
@@ -211,3 +211,12 @@ def _unseal_key_file(file: str) -> PrivateKey:
             raise click.UsageError("DMS_IMPORT_PASSPHRASE must hold the file's passphrase")
         passphrase = click.prompt(f"passphrase of {file}", hide_input=True, err=True)
     return keystore.unseal_key(keystore.read_keystore(Path(file)), str(passphrase))
+
+
+def load_hardware_wallet_key(session: Session, name: str) -> LedgerKey:
+    """Ask the hardware wallet for the key that `name` means, and return it. Raises Refusal."""
+    return read_wallet_key(
+        wallet_accounts.resolve_wallet_account(
+            name, wallet_accounts.read_wallet_aliases(session.home.path(wallet_accounts.ALIASES_FILE))
+        )
+    )

@@ -1,9 +1,8 @@
-"""`key ledger-alias`: names for the accounts of a hardware wallet; and access to the wallet's keys."""
+"""`key ledger-alias`: names for the accounts of a hardware wallet."""
 
 import click
 
 from capabilities.key.rules import wallet_accounts
-from capabilities.key.rules.hardware_wallet import LedgerKey, read_wallet_key
 from dmsweb.cli.common.output import build_table
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.cli.permissions.key import key
@@ -49,12 +48,3 @@ def remove(session: Session, name: str) -> None:
     index = wallet_accounts.remove_wallet_alias(session.home.path(wallet_accounts.ALIASES_FILE), name)
     document = {"alias": name, "account": index, "removed": True}
     session.show(document, f"removed ledger:{name}, which was account {index}")
-
-
-def load_hardware_wallet_key(session: Session, name: str) -> LedgerKey:
-    """Ask the hardware wallet for the key that `name` means, and return it. Raises Refusal."""
-    return read_wallet_key(
-        wallet_accounts.resolve_wallet_account(
-            name, wallet_accounts.read_wallet_aliases(session.home.path(wallet_accounts.ALIASES_FILE))
-        )
-    )

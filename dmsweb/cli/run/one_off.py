@@ -9,7 +9,8 @@ from deployments.rules.names import derive_deployment_name
 from dmsweb.cli.common.options import RenewedTimeout
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.costs.price import call_with_price_confirmation
-from dmsweb.cli.deployments.project import get_project_options, resolve_deployment_name
+from dmsweb.cli.deployments.project import resolve_deployment_name
+from dmsweb.cli.deployments.project_options import get_project_options
 from dmsweb.cli.deployments.source import SourceOptions, load_ensemble_text
 from dmsweb.cli.deployments.waiting import fetch_event_count, wait_for_deployment
 from dmsweb.cli.schedules.verbs import submit_schedule

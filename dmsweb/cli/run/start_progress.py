@@ -7,8 +7,7 @@ import time
 from contextlib import suppress
 
 from dmsweb.cli.common.listing import WIDTH
-from dmsweb.cli.common.output import Output, replace_control_characters
-from dmsweb.cli.common.progress import ERASE
+from dmsweb.cli.common.output import ERASE, Output, replace_control_characters
 from dmsweb.client import answers
 from dmsweb.client.instances import format_machine_name
 

@@ -16,8 +16,7 @@ from capabilities.services import add_root_anchor
 from capabilities.token.rules.tokens import Token, issue_token
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.common.signing import build_signed_envelope
-from dmsweb.cli.permissions.key import get_key_path
-from dmsweb.cli.permissions.key_ledger import load_hardware_wallet_key
+from dmsweb.cli.permissions.key import get_key_path, load_hardware_wallet_key
 from node.actors.invocation import receive
 from node.actors.rules.envelope import Envelope
 from tests.support import ledger_cli

@@ -13,8 +13,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.ensemble.parse import parse_ensemble
 from deployments.models import Allocation, Deployment
 from deployments.rules.failures import build_failure_reason
-from dmsweb.cli.common.output import Output
-from dmsweb.cli.common.progress import ERASE
+from dmsweb.cli.common.output import ERASE, Output
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.common.signing import resolve_destination
 from dmsweb.cli.images.local_image import explain_local_image
