@@ -1,6 +1,8 @@
 """Copies TensorBoard's definitions of its event format into the site's code.
 
 uv run --no-project --with tensorboard python devtools/event_format.py
+
+TensorBoard (Apache 2.0) is no dependency, because it needs gRPC and NumPy.
 """
 
 from importlib import import_module

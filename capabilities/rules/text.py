@@ -24,6 +24,7 @@ class UndecodableTextError(ValueError):
 
 def detect_encoding(data: bytes) -> str:
     """Return UTF-16 or UTF-32 if a byte order mark or the null bytes of the first letter show it, else UTF-8."""
+    # The function is undocumented, but does not guess. charset-normalizer misreads short files, even valid UTF-8.
     return json.detect_encoding(data)
 
 

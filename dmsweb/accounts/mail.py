@@ -1,6 +1,9 @@
 """E-mail through the server that the site's settings name. Without one, mails are dropped.
 
 Their text is not logged either, because anybody could log in with the links in it.
+
+Django's `MAILERS` is fixed at the start, but the server can change in Settings. So this module creates the SMTP backend
+itself, which Django does not document.
 """
 
 import logging

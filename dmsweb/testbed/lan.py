@@ -2,6 +2,18 @@
 
 One namespace stands for a whole local network: it holds a switch, and the addresses of the router and of the
 neighbours. The hub holds an address that stands for the internet.
+
+* 192.168.(100+N).1 and 2001:db8:N::1 are the router of site N, which is also the name server of its engine.
+* 192.168.(100+N).2 and 2001:db8:N::2 are the machine.
+* 10.9.9.9, 100.64.9.9 and 169.254.9.9 are other private hosts, in the router's namespace.
+* 198.51.100.1 is the internet, in the namespace `dms-ID-hub`.
+
+With `--nat`, the site's address belongs to the router, which forwards the site's TCP port and drops all other
+unsolicited packets. A `cone` router uses one external port for all destinations of a sender. A `symmetric` router uses
+a different port for each, so hole punching fails.
+
+With `--homes`, no port is forwarded by hand. The kind `nat` is a cone router, `upnp` one that forwards a port on
+request, and `no-udp` one that drops UDP. A `public` machine has the outside address itself.
 """
 
 from dmsweb.testbed.rules.plan import INTERNET, LAN_ROUTER, MACHINE, PORT, BedLayout, HomeKind, MachineLayout

@@ -1,4 +1,7 @@
-"""The invariants of docs/development/engine.md hold in random orders of commands and faults."""
+"""The invariants of docs/development/engine.md hold in random orders of commands and faults.
+
+A failure prints what has happened. DMS_TEST_SEED repeats the seed of a soak.
+"""
 
 import pytest
 

@@ -1,6 +1,6 @@
 """Machines with a Docker Engine each but without a site, in namespaces without any way out.
 
-    with world("", "cone") as made:
+    with create_machines("", "cone") as made:
         public, home = made.machines
         with home.lan.serving("printer") as printer, made.internet.serving("web"):
             home.client.containers.run(...)

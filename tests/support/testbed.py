@@ -7,7 +7,7 @@
 The fixture `testbed` has three sites with an engine each and serves a whole session, in one xdist worker (group
 `testbed`); every test finds all links whole and quick, and all sites up. `create_testbed` gives one of a test's own.
 
-`made("--homes", "nat,symmetric")` gives sites with default settings that are not pooled, and have no way out.
+`create_testbed("--homes", "nat,symmetric")` gives sites with default settings that are not pooled, and have no way out.
 """
 
 import json

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.ci
 PRIVATE = re.compile(r"(?:self\.|super\(\)\.|def )(_[a-z]\w*)")
 # Django's manual has these.
 DOCUMENTED = {"_db", "_meta", "_open", "_save", "_state"}
-# docs/development/contributing.md has the reason for each.
+# docs/development/contributing.md lists each, to be checked when its library is upgraded.
 EXCEPTIONS = {
     "node/broker_pinning.py",
     "workers/p2p/loop/gossip_reader.py",

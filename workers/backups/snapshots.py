@@ -1,4 +1,8 @@
-"""Saves volumes: runs the commands of their services, pauses those that ask for it, and hands the files to restic."""
+"""Saves volumes: runs the commands of their services, pauses those that ask for it, and hands the files to restic.
+
+restic reads a volume in place (`mount_view`), unless it is on another machine, is saved with a pause, or the site runs
+without root. Those are first copied to the host node (`mirror`).
+"""
 
 import hashlib
 import logging

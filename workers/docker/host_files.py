@@ -2,6 +2,9 @@
 
 The engine passes an archive through several pipes, which takes many times as long as a copy. Wherever the site cannot
 open the files, or would not see them as the container does, the caller uses the engine.
+
+To restore a large file, the engine creates it empty, which settles its place and its owner. The site then writes the
+content.
 """
 
 import os

@@ -1,4 +1,31 @@
-"""Common parts of executors: calls that follow from other calls, and the answers of executors without an engine."""
+"""Common parts of executors: calls that follow from other calls, and the answers of executors without an engine.
+
+To add an executor:
+
+* Subclass `BaseExecutor`. Set its `name`, of at most 16 small letters, digits and hyphens, and its `abilities`. The
+  constructor gets `node_did` and `home`.
+* Implement `check_availability`, `start`, `inspect`, `list_executions`, `watch`, `stop`, `kill` and `remove`, and the
+  methods that its abilities need. `workers.executors.base` describes them. Without abilities, it gets no addresses,
+  connections, files or results, and the fields of its `execution` are not checked.
+* Name the class in the entry points `dmsweb.executors`, install the package on every machine of the site, and restart
+  them. If the package is faulty, the log says so, and the site runs without it. A built-in executor goes into
+  `BUILT_IN_EXECUTORS` and `workers.executors.registry` instead.
+
+An executor must follow these rules:
+
+* Starting an execution that already exists adopts it, and every execution that ends reports a `Cause`.
+* `prepare` refuses only workloads that certainly cannot start, and `start` works without a previous `prepare`.
+* Each process of a site creates its own instance, so the state of executions belongs in files or in an engine.
+* It confines the workload and opens the public `ports` of the request itself. The site connects to the `priv_addr` of
+  an execution over a local bridge, or through `open_tunnel` if `has_remote_bridges` returns True.
+
+Other code asks for an ability, and never compares the name of an executor. Executors from packages have these limits:
+
+* The client package, the JSON Schema for editors and `run --executor` do not know them. Deploy with the server's `dms`,
+  the dashboard or the REST API.
+* With `accepts_connections` but without `is_behind_firewall`, a node declines ensembles with `egress`, and work that
+  its firewall would have to guard.
+"""
 
 import os
 import socket

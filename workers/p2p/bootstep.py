@@ -2,6 +2,9 @@
 
 The library takes much memory, so the host starts only when the site needs it. Of the workers of a home, the one with
 the lock runs it, and the others wait for that lock.
+
+Any process asks for the host by creating `run/libp2p.needed`. The supervisor then installs the packages, and starts a
+further worker named `network`.
 """
 
 import logging

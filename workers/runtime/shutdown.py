@@ -1,6 +1,9 @@
 """Ends a worker within seconds, although Celery waits for its running tasks.
 
 The tasks get the signal of `node.workers.stopping` and leave. If one does not come back, the process ends without it.
+
+A call that hangs in the container engine or on a disk cannot see the signal. After `worker_stop_s`, the worker frees
+its claims and exits. If the database hangs, too, it exits `LAST_S` later.
 """
 
 import faulthandler

@@ -1,6 +1,11 @@
 """Threads beside Celery's pool, for what holds a connection open or must go on without the broker.
 
-`docs/development/runtime.md` lists them. Everything else is a task.
+Background work is a task. Apart from the runner's actions, a thread exists only to:
+
+* hold a connection open, as for executor events, task output and streams;
+* work without the broker, as heartbeats, leases and health checks must;
+* keep a blocking call out of an event loop;
+* wait for several connections at once, or be able to abandon one.
 """
 
 import contextvars

@@ -121,6 +121,7 @@ def _build_store(location: RepositoryLocation, folder: str, timeout_s: float) ->
         credential_provider=get_credentials,
         # The library takes what is not named here from the AWS_ variables of the process.
         endpoint=place.endpoint,
+        # AWS_ENDPOINT_URL_S3 wins over `endpoint`. Only this option, which the library's types lack, prevents that.
         config=cast("S3Config", {"aws_endpoint_url_s3": place.endpoint}),
         region=location.region or "us-east-1",
         virtual_hosted_style_request=False,

@@ -1,4 +1,7 @@
-"""Connects to the server that answered last, and keeps a former leader out of the database."""
+"""Connects to the server that answered last, and keeps a former leader out of the database.
+
+A new leader closes the sessions of the former one, whose processes then cannot connect again.
+"""
 
 from typing import Any, ClassVar
 

@@ -1,4 +1,7 @@
-"""One Chromium and one login for all tests of the dashboard."""
+"""One Chromium and one login for all tests of the dashboard.
+
+A test that logs out needs a login of its own. A new page belongs in `PATHS` in `test_pages.py`.
+"""
 
 from collections.abc import Iterator
 

@@ -1,4 +1,8 @@
-"""The ways to interrupt the job in `job.sh`, the moments for that, and what its next start must find."""
+"""The ways to interrupt the job in `job.sh`, the moments for that, and what its next start must find.
+
+A power cut is simulated by killing processes, so it loses no unflushed writes. A full disk covers only the folders of
+logs or results.
+"""
 
 import hashlib
 import re

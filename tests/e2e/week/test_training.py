@@ -1,4 +1,7 @@
-"""The README's story: `dms run --gpu 1 train.py` on a friend's PC. The card is simulated, so the CPU computes."""
+"""The README's story: `dms run --gpu 1 train.py` on a friend's PC. The card is simulated, so the CPU computes.
+
+It uses plain PyTorch. No test runs Lightning: the tests read only its recorded files and output.
+"""
 
 import os
 import re

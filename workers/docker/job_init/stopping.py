@@ -12,6 +12,9 @@ No process group ever gets the stop signal, because of those data loaders.
 If the stop is a person's Ctrl-C, SIGINT takes the place of the stop signal, except for a process that is prepared only
 for the latter. As in a terminal, SIGINT also reaches the children of a program: pools of workers would otherwise keep
 it from ending, and data loaders end quietly on it.
+
+A launcher is paused when one of its workers fails during the stop. If `torchrun` notices the failure first, it signals
+the others again and kills them after 30 s.
 """
 
 import os

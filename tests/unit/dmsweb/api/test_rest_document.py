@@ -1,4 +1,7 @@
-"""Real answers agree with docs/openapi.json, and no request fails the site. Schemathesis writes and judges them."""
+"""Real answers agree with docs/openapi.json, and no request fails the site. Schemathesis writes and judges them.
+
+A release tries a sample of the operations, and a soak all. DMS_API_SEED generates different requests.
+"""
 
 import contextlib
 import json
