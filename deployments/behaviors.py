@@ -17,22 +17,22 @@ from deployments.addresses.selectors import group_publications, list_publication
 from deployments.allocations.rules.usage import AllocationUsage
 from deployments.allocations.selectors import list_unresponsive_hosts, load_current_usage
 from deployments.chains.visibility import reveal_predecessors
-from deployments.consent.rules import Machines
 from deployments.engine.desired_state import (
     request_allocation_start,
     set_grace_period,
     start_ended_deployment,
 )
-from deployments.engine.preview import preview_next_step
 from deployments.ensemble.graph import list_intermediate_tasks
 from deployments.formats.answers import PublicPort
 from deployments.logs.rules.query import LogQuery
 from deployments.machines.selectors import find_offline_work
 from deployments.manifest import build_deployment_manifest
 from deployments.models import Allocation, Deployment
+from deployments.plans.preview import preview_next_step
 from deployments.queue.services.queue import compute_queue_positions
 from deployments.remote.services.parts import retry_part_stops
 from deployments.rules import states
+from deployments.rules.consent import Machines
 from deployments.rules.sharing import Level
 from deployments.selectors import (
     deployment_get,

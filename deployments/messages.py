@@ -8,12 +8,12 @@ from pydantic import Field, ValidationInfo, field_validator
 from capabilities.rules.times import parse_time_or_span
 from deployments.allocations.rules.usage import AllocationUsage
 from deployments.chains.rules import AFTER_MAX
-from deployments.consent.rules import Machines
 from deployments.ensemble.workload.model import GRACE_MAX_S
 from deployments.formats.answers import Doubt, NamedVolume, PublicPort, Reason
 from deployments.formats.manifest import Manifest
 from deployments.logs.rules.query import CONTEXT_MAX, PREVIOUS, SEARCH_MAX, LogQuery
 from deployments.quotas.rules import RUNTIME_MAX_S
+from deployments.rules.consent import Machines
 from deployments.rules.outcomes import Outcome
 from deployments.rules.overrides import Setting
 from deployments.selectors import AllocationView

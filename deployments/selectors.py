@@ -15,7 +15,6 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import can_see_all_deployments, get_scoped_deployment_id
 from deployments.allowances.rights import list_restriction_warnings
-from deployments.allowances.rules.rights import ContainerRights, is_affected_by_restrictions
 from deployments.ensemble.problems import Problem
 from deployments.ensemble.replica_expansion import list_shared_writer_warnings
 from deployments.ensemble.standby import list_standby_data_warnings
@@ -35,6 +34,7 @@ from deployments.models import (
     Subnet,
 )
 from deployments.rules import states
+from deployments.rules.container_rights import ContainerRights, is_affected_by_restrictions
 from deployments.rules.demand import Demand
 from deployments.rules.events import EventKind
 from deployments.rules.machines import list_split_network_warnings

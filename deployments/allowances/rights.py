@@ -7,9 +7,9 @@ preference surprises a version that runs. Only a withdrawn allowance reaches it,
 from collections.abc import Collection, Iterable
 
 from capabilities.models import Identity
-from deployments.allowances.rules.rights import ContainerRights, build_restriction_warning
 from deployments.ensemble.problems import Problem
 from deployments.models import Deployment
+from deployments.rules.container_rights import ContainerRights, build_restriction_warning
 from node.allowances.rules import DEFAULT_RIGHTS
 from node.allowances.services import build_allowance_hint, build_guest_allowance_hint, load_allowance_names
 from node.models import Node

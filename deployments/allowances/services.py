@@ -2,13 +2,13 @@
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from deployments.allowances.rules.confinement import (
+from deployments.ensemble.document import serialize_ensemble
+from deployments.ensemble.model import Ensemble
+from deployments.rules.confinement import (
     list_ensemble_violations,
     list_missing_allowances,
     list_needed_allowances,
 )
-from deployments.ensemble.document import serialize_ensemble
-from deployments.ensemble.model import Ensemble
 from deployments.services.stop import ADVANCE_TASK as ADVANCE_TASK
 from node.allowances.services import build_allowance_hint, load_allowance_names
 from node.models import Node

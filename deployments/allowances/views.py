@@ -9,11 +9,11 @@ from django.http import HttpRequest
 from capabilities.caller import get_caller_identity
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal, not_found
-from deployments.allowances.rules.confinement import list_missing_allowances
 from deployments.bids.services.rounds import list_local_nodes
 from deployments.ensemble.document import serialize_ensemble
 from deployments.ensemble.model import Ensemble
 from deployments.ensemble.parse import parse_ensemble
+from deployments.rules.confinement import list_missing_allowances
 from deployments.rules.reasons import ReasonLine
 from deployments.submission.compose_file import translate_if_compose
 from node.actors import invocation

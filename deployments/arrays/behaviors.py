@@ -24,10 +24,10 @@ from deployments.arrays.services import (
     submit_array,
 )
 from deployments.chains.visibility import reveal_predecessors
-from deployments.consent.rules import Machines
 from deployments.ensemble.document import deserialize_ensemble, serialize_ensemble
 from deployments.ensemble.fields.allocations import AllocationSpec
 from deployments.models import Allocation, Array, ArrayTask
+from deployments.rules.consent import Machines
 from deployments.rules.states import ArrayState, TaskState
 from deployments.sharing.teams import require_permitted_team
 from deployments.sharing.values import may_read_array_values

@@ -32,13 +32,13 @@ from deployments.arrays.services import (
 )
 from deployments.arrays.statements import ArrayStalled
 from deployments.arrays.task_states import PendingOutputCheck, sync_task_states
-from deployments.consent.rules import Machines
 from deployments.costs.services.prices import find_price_limit
 from deployments.ensemble.document import serialize_ensemble
 from deployments.ensemble.model import Ensemble
 from deployments.models import Allocation, Array, ArrayTask, Deployment
 from deployments.results.checkpoints import list_continuable_versions
 from deployments.rules import states
+from deployments.rules.consent import Machines
 from deployments.rules.events import RECHECK_S
 from deployments.rules.references import NameOwners
 from deployments.rules.states import ArrayState, TaskState

@@ -7,7 +7,6 @@ from pydantic import Field
 
 from capabilities.config.numbers import NUMBERS
 from deployments.chains.rules import AFTER_MAX
-from deployments.consent.rules import Machines
 from deployments.messages import (
     AFTER_HELP,
     AGREED_HELP,
@@ -19,6 +18,7 @@ from deployments.messages import (
     After,
 )
 from deployments.quotas.rules import RUNTIME_MAX_S
+from deployments.rules.consent import Machines
 from deployments.rules.states import ArrayState, TaskState
 from node.actors.rules.message import Message
 from node.machines.rules.quantities import BARE_BYTES_FROM

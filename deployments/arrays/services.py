@@ -29,7 +29,6 @@ from deployments.chains.restarts import renew_array_waits
 from deployments.chains.selectors import list_open_waits
 from deployments.chains.visibility import hide_predecessors_in_refusals
 from deployments.chains.waits import build_waiting_reason, build_waits, mount_results
-from deployments.consent.rules import Machines
 from deployments.datasets.selectors import pin_dataset_versions
 from deployments.ensemble.document import serialize_ensemble
 from deployments.ensemble.model import Ensemble
@@ -39,6 +38,7 @@ from deployments.quotas.services import require_within_limits
 from deployments.removal.services import delete_ended_deployments
 from deployments.results.retention import build_only_copy_filter
 from deployments.rules import states
+from deployments.rules.consent import Machines
 from deployments.rules.names import derive_deployment_name, validate_deployment_name
 from deployments.rules.references import NameOwners
 from deployments.rules.states import ArrayState, TaskState

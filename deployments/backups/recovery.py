@@ -22,16 +22,16 @@ from deployments.backups.recovery_selectors import (
     list_mounting_instances,
     list_recovery_restores,
 )
-from deployments.backups.rules import (
-    Recovery,
-    RecoveryStage,
-    build_lost_volume_name,
-)
 from deployments.backups.services import set_backup_exclusion, start_volume_restore
 from deployments.backups.statements import VolumeRecreated, VolumeRestored, VolumeRestoring
 from deployments.models import Allocation, Deployment, Transfer
 from deployments.models.allocation import build_desired_reason_columns
 from deployments.rules.events import TEXT_MAX, EventKind
+from deployments.rules.recovery_stages import (
+    Recovery,
+    RecoveryStage,
+    build_lost_volume_name,
+)
 from deployments.rules.states import TERMINAL, Desired, TransferState
 from deployments.services.timeline import build_deployment_path, record_timeline_event
 from deployments.statements.replacement import VolumesRestoredElsewhere

@@ -10,8 +10,8 @@ from deployments.backups.recovery_selectors import (
     is_node_gone,
     list_recovery_restores,
 )
-from deployments.backups.rules import Recovery, RecoveryStage, RecoveryTarget
 from deployments.models import Deployment, Transfer
+from deployments.rules.recovery_stages import Recovery, RecoveryStage, RecoveryTarget
 from deployments.rules.states import TRANSFER_OPEN, TransferState
 from deployments.versions.selectors import load_scaled_ensemble
 from deployments.volumes.homes import VolumeHomes, locate_volume_homes

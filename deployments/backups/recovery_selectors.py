@@ -9,10 +9,6 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 from capabilities.rules.statements import Statement
 from deployments.backups.dumps import is_outdated_fallback
-from deployments.backups.rules import (
-    compute_recovery_retry_at,
-    is_node_lease_expired,
-)
 from deployments.backups.selectors import find_excluding_service
 from deployments.backups.statements import (
     SiteWithoutBackups,
@@ -24,6 +20,10 @@ from deployments.backups.statements import (
 )
 from deployments.models import Allocation, Transfer
 from deployments.rules.failures import Cause
+from deployments.rules.recovery_stages import (
+    compute_recovery_retry_at,
+    is_node_lease_expired,
+)
 from deployments.rules.states import ALLOCATION_TERMINAL, TransferState
 from deployments.transfers.incoming import require_space_for_copy
 from deployments.versions.selectors import load_version_allocations

@@ -3,7 +3,7 @@
 from datetime import datetime
 
 from capabilities.rules.statements import Statement, statement
-from deployments.backups.rules import describe_backup_age, format_recovery_time
+from deployments.rules.recovery_stages import describe_backup_age, format_recovery_time
 from deployments.statements.groups import format_group_names
 
 

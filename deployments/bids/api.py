@@ -11,8 +11,8 @@ from capabilities.services import can_see_all_deployments, get_scoped_deployment
 from deployments.bids.rules.documents import AnswerDocument, RequestDocument, WaveDocument
 from deployments.bids.rules.request import OutdatedThere
 from deployments.formats.answers import Reason
-from deployments.graph.rules.labels import LinkMeasure
 from deployments.models import Bid, BidRequest
+from deployments.rules.links import LinkMeasure
 from deployments.selectors import bid_requests_visible_to, visible_to
 from node.peers.selectors.names import SiteNames
 

@@ -1,8 +1,8 @@
 """Finds the jobs that have a cache."""
 
 from deployments.ensemble.model import AllocationType
-from deployments.images.rules import FETCH
 from deployments.models import Allocation
+from deployments.rules.images import FETCH
 
 
 def has_cache(allocation: Allocation) -> bool:

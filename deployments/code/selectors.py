@@ -11,10 +11,10 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.arrays.selectors import arrays_visible_to
 from deployments.code.rules.difference import ProjectFiles
+from deployments.code.rules.files import EarlierResultPaths
 from deployments.code.uploads import JobUpload, find_project_mount
 from deployments.ensemble.fields.allocations import AllocationSpec
 from deployments.exec.services import EXEC
-from deployments.formats.code_files import EarlierResultPaths
 from deployments.models import Deployment, Version
 from deployments.rules.pins import load_pins
 from deployments.scripts.pins import Pins

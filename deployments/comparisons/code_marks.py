@@ -12,10 +12,10 @@ from django.core.cache import cache
 from capabilities.models import Identity
 from capabilities.rules.version import RELEASE
 from deployments.code.rules.difference import ProjectFiles
+from deployments.code.rules.files import EarlierResultPaths
 from deployments.code.uploads import JobUpload, list_project_mounts
 from deployments.comparisons.rules.code import CodeHistory, MarkedCode
 from deployments.comparisons.selectors import SelectedRuns
-from deployments.formats.code_files import EarlierResultPaths
 from deployments.models import Version
 from deployments.uploads.services import locate_bundle_store
 

@@ -4,9 +4,9 @@ from collections.abc import Collection
 from dataclasses import replace
 
 from capabilities.rules.product import DMS
-from deployments.allowances.rules.confinement import list_missing_allowances
 from deployments.compose.notes import ComposeSection, Translation
 from deployments.ensemble.document import serialize_ensemble
+from deployments.rules.confinement import list_missing_allowances
 from node.allowances.rules import AllowanceHint, has_allowance
 
 ALLOW = f"{DMS} machines allow "

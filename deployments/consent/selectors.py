@@ -7,7 +7,12 @@ from django.db.models import Q, QuerySet
 from capabilities.models import Identity, Team
 from capabilities.people.services import list_team_ids
 from capabilities.rules.refusal import Refusal
-from deployments.consent.rules import (
+from deployments.datasets.selectors import find_site_only_dataset
+from deployments.ensemble.model import Ensemble
+from deployments.ensemble.private_data import has_private_data
+from deployments.ensemble.secrets import list_ensemble_secrets
+from deployments.models import AcceptedSite, Allocation, Bid, Deployment, OwnMachinesRule, Secret
+from deployments.rules.consent import (
     CONSENT,
     OWN_ONLY,
     OWN_ONLY_MESSAGE,
@@ -18,11 +23,6 @@ from deployments.consent.rules import (
     build_consent_prompt,
     build_consent_refusal,
 )
-from deployments.datasets.selectors import find_site_only_dataset
-from deployments.ensemble.model import Ensemble
-from deployments.ensemble.private_data import has_private_data
-from deployments.ensemble.secrets import list_ensemble_secrets
-from deployments.models import AcceptedSite, Allocation, Bid, Deployment, OwnMachinesRule, Secret
 from deployments.versions.selectors import load_version_ensemble
 from node.models import Node, Volume
 from node.peers.selectors.machines import MachineNames, is_peer_id

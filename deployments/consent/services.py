@@ -4,9 +4,9 @@ from django.db import transaction
 
 from capabilities.models import Identity, Team
 from capabilities.rules.refusal import Refusal
-from deployments.consent.rules import Machines
 from deployments.consent.selectors import list_accepted_sites
 from deployments.models import AcceptedSite, Deployment, OwnMachinesRule
+from deployments.rules.consent import Machines
 from deployments.rules.events import EventKind
 from deployments.selectors import build_queued_filter
 from deployments.services.stop import ADVANCE_TASK

@@ -10,9 +10,9 @@ from capabilities.caller import get_caller_identity
 from capabilities.people.services import MANAGERS, list_visible_organisations
 from capabilities.services import is_root
 from deployments.consent.behaviors import CONSENT
-from deployments.consent.rules import Stranger
 from deployments.consent.selectors import list_sites_awaiting_consent, list_unaccepted_bidders
 from deployments.models import Deployment
+from deployments.rules.consent import Stranger
 from deployments.selectors import visible_to
 from deployments.submission.gate import AdmissionRequest
 from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities

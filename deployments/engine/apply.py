@@ -47,10 +47,10 @@ from deployments.rules.events import EventKind, News
 from deployments.rules.failures import Cause
 from deployments.rules.outcomes import derive_outcome
 from deployments.rules.states import Desired, Status
+from deployments.services.pause_marks import mark_asleep
 from deployments.services.stop import ADVANCE_TASK, request_deployment_stop
 from deployments.services.succession import record_abandoned_succession, transfer_hook
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
-from deployments.sleep.marks import mark_asleep
 from deployments.statements.absences import ServicesWrittenOff, SiteCountsAsLost
 from deployments.statements.lists import split_reasons
 from deployments.statements.replacement import StartingBeside, StoppingPredecessor

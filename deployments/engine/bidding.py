@@ -17,6 +17,7 @@ from deployments.bids.rules.request import (
     to_ledger_resources,
 )
 from deployments.bids.services import bidding, rounds
+from deployments.bids.services.constraints import build_deployment_bid_request
 from deployments.bids.services.predecessors import (
     OutdatedInstances,
     account_for_own_instances,
@@ -52,11 +53,10 @@ from deployments.rules.failures import PLACE_LOST
 from deployments.rules.machines import add_overall_reasons
 from deployments.rules.reasons import ReasonLine, build_reason_line, sort_reasons
 from deployments.rules.versions import DesiredAllocation, narrow_ensemble_nodes
+from deployments.services.pause_marks import mark_awake
 from deployments.services.timeline import record_timeline_event
-from deployments.sleep.marks import mark_awake
 from deployments.submission import gate
 from deployments.versions.selectors import load_scaled_ensemble
-from deployments.volumes.homes import build_deployment_bid_request
 from node.machines.rules.hardware import UsageDocument
 from node.machines.rules.resources import Resources, sum_resource_amounts
 from node.machines.rules.succession import compute_resource_excess

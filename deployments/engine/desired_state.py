@@ -38,6 +38,7 @@ from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.rules.references import NameOwners
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
+from deployments.services.pause_marks import mark_awake
 from deployments.services.succession import (
     list_same_name_deployments,
     lock_predecessors,
@@ -46,7 +47,6 @@ from deployments.services.succession import (
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
 from deployments.services.unconfirmed_ends import list_unreached_hosts
 from deployments.shells.job_start import require_closed_shells
-from deployments.sleep.marks import mark_awake
 from deployments.statements.requests import (
     AskedForBy,
     DeploymentShutDown,

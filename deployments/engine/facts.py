@@ -11,7 +11,6 @@ from functools import cached_property
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.statements import Statement
 from deployments.allocations.rules.health import NonBlockingAllocations
-from deployments.backups.rules import Recovery
 from deployments.engine.rules.phases import DISPATCHED, Phase
 from deployments.engine.subjects import (
     Instance,
@@ -28,6 +27,7 @@ from deployments.remote.rules.offline import Absence
 from deployments.rules.failures import Cause
 from deployments.rules.limit_hints import NO_SERIES, Series
 from deployments.rules.reasons import ReasonLine
+from deployments.rules.recovery_stages import Recovery
 from deployments.rules.states import (
     WANTED,
     AllocationStatus,

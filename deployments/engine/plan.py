@@ -5,11 +5,11 @@ from dataclasses import dataclass
 from typing import ClassVar
 
 from capabilities.rules.statements import Statement
-from deployments.backups.rules import Recovery
 from deployments.engine.facts import DeploymentFacts
 from deployments.engine.subjects import Instance, MachineFacts
 from deployments.rules.failures import Cause
 from deployments.rules.reasons import ReasonLine
+from deployments.rules.recovery_stages import Recovery
 from deployments.rules.states import Interruption, UpdateState
 
 

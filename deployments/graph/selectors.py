@@ -2,8 +2,9 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from deployments.graph.rules.labels import LinkMeasure, derive_ensemble_node_state, read_bandwidth_kbps
+from deployments.graph.rules.labels import derive_ensemble_node_state
 from deployments.models import Allocation, Deployment
+from deployments.rules.links import LinkMeasure, read_bandwidth_kbps
 from node.graph.rules import ENSEMBLE_NODE, Edge, Graph, Vertex
 from node.graph.selectors import build_node_vertices, build_sites_graph
 from node.models import Node, Peer

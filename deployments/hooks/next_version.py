@@ -11,9 +11,9 @@ from deployments.formats.repository import Repository
 from deployments.hooks.selectors import format_hook_renewal_hint, map_repository_origins
 from deployments.models import Hook
 from deployments.secrets.services import add_git_login
+from deployments.submission.version_changes import ChangeTriggers
 from deployments.updates.services import VersionChange, build_version_change
 from deployments.uploads.services import fetch_git_repository
-from deployments.versions.changes import ChangeTriggers
 from deployments.versions.selectors import load_version_ensemble
 from deployments.worker_interfaces import FetchedCommit
 

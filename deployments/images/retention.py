@@ -10,9 +10,9 @@ from django.db.models import Max, Q
 from deployments.allocations.services.kept_containers import list_startable_deployments
 from deployments.ensemble.document import deserialize_ensemble
 from deployments.ensemble.workload.build import BUILD
-from deployments.images.rules import ALWAYS, PinnedImage, list_digest_references
 from deployments.images.selectors import list_container_image_executors, list_instance_images
 from deployments.models import PAUSED, Allocation, Deployment, Schedule, ScheduleRun
+from deployments.rules.images import ALWAYS, PinnedImage, list_digest_references
 from deployments.rules.states import Desired
 from deployments.services.timeline import record_node_notice
 from deployments.statements.service_notices import ImageReplaced

@@ -13,9 +13,9 @@ from capabilities.services import can_see_all_deployments, get_scoped_deployment
 from deployments.ensemble.model import AllocationSpec
 from deployments.ensemble.workload.build import BUILD
 from deployments.ensemble.workload.model import Workload
-from deployments.images.rules import PinnedImage, derive_image_name
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
+from deployments.rules.images import PinnedImage, derive_image_name
 from deployments.rules.storage_consumers import StorageConsumers
 from deployments.selectors import describe_team_share_denial, visible_to
 from deployments.versions.pending_work import (

@@ -5,10 +5,10 @@ from dataclasses import dataclass
 
 from capabilities.config.numbers import NUMBERS
 from deployments.bids.services.bidding import offers, sum_node_resources
+from deployments.bids.services.constraints import build_deployment_bid_request
 from deployments.ensemble.model import Ensemble
 from deployments.lending.pauses import is_guest_site
 from deployments.models import Deployment
-from deployments.volumes.homes import build_deployment_bid_request
 from node.machines.rules.gpu_state import make_gpu_key
 from node.machines.rules.resources import Resources
 from node.machines.rules.succession import LedgerHolder

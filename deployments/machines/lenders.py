@@ -22,7 +22,7 @@ from deployments.bids.services.alternatives import CAPACITY_CHECKS
 from deployments.bids.services.rounds import select_sites_for_bids
 from deployments.ensemble.parse import parse_ensemble
 from deployments.machines.messages import PoolGpus, PoolMachine, PoolSite
-from deployments.placement.plan import request_preview_bids, send_bid_request
+from deployments.plans.plan import request_preview_bids, send_bid_request
 from node.models import Peer
 from node.peers.selectors.live_status import map_peer_connections
 from node.peers.selectors.machines import MachineNames

@@ -2,11 +2,11 @@
 
 from typing import Final
 
-from deployments.consent.rules import Machines
 from deployments.consent.selectors import resolve_allowed_sites
 from deployments.machines.lenders import list_lending_sites
 from deployments.machines.messages import PoolRequest, PoolResponse
 from deployments.machines.pool import build_machine_pool
+from deployments.rules.consent import Machines
 from node.actors.registry import Call, behavior
 
 POOL: Final = "/dms/node/deployment/plan/machines"

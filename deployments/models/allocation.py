@@ -13,11 +13,11 @@ from capabilities.choice_field import OpenChoiceField
 from capabilities.models import Identity
 from capabilities.rules.statements import JsonValue, Statement
 from capabilities.statement_columns import build_reason_columns, load_reason
-from deployments.allowances.rules.rights import ContainerRights
 from deployments.ensemble.fields.allocations import AllocationType
 from deployments.ensemble.model import AllocationSpec
 from deployments.ensemble.workload.model import Workload
 from deployments.rules import states
+from deployments.rules.container_rights import ContainerRights
 from deployments.rules.failures import (
     STOPPED_BY_OTHERS,
     UNCONFIRMED_CAUSES,

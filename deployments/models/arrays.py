@@ -7,8 +7,8 @@ from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
 from capabilities.statement_columns import StatedReason
 from deployments.arrays.statements import ArrayStoringTasks
-from deployments.consent.rules import Machines
 from deployments.models.deployment import ARRAY_SERIES_PREFIX, Deployment
+from deployments.rules.consent import Machines
 from deployments.rules.states import ArrayState, TaskState, build_enum_choices
 from node.models import Node
 

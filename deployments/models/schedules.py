@@ -9,9 +9,9 @@ from django.utils import timezone
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
 from capabilities.statement_columns import StatedReason
-from deployments.consent.rules import Machines
 from deployments.ensemble.model import IfMissed, IfRunning, Timing
 from deployments.models.deployment import SCHEDULE_SERIES_PREFIX
+from deployments.rules.consent import Machines
 from deployments.rules.states import RunState, build_enum_choices
 
 

@@ -6,9 +6,9 @@ from typing import Any
 from pydantic import Field
 
 from capabilities.config.numbers import NUMBERS
-from deployments.consent.rules import Machines
 from deployments.messages import AGREED_HELP, REASON_CODE_HELP, REASON_FIELDS_HELP, DeploymentRequest
 from deployments.moves.services import MovePlan, move_deployment, plan_move
+from deployments.rules.consent import Machines
 from deployments.rules.sharing import Level
 from deployments.selectors import deployment_get
 from deployments.submission import gate

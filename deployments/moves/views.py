@@ -8,10 +8,10 @@ from django.views.decorators.http import require_http_methods
 
 from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
-from deployments.consent.rules import CONSENT_NEEDED
 from deployments.costs.views.prices import invoke_with_answers
 from deployments.engine.update.changes import map_running_nodes
 from deployments.pages.tabs.header import DeploymentHeader
+from deployments.rules.consent import CONSENT_NEEDED
 from deployments.updates.pages.views import get_permitted_deployment
 from node.pages.requests import invoke_as_user
 from node.profile.rules.money import ABOVE_LIMIT

@@ -5,17 +5,17 @@ from dataclasses import dataclass
 from functools import partial
 
 from capabilities.rules.snapshot import read_once
-from deployments.allowances.rules.confinement import list_missing_allowances
 from deployments.bids.rules.request import RequestedEnsemble
 from deployments.bids.services.bidding import list_location_mismatches
 from deployments.bids.services.preferences import OwnerPreferences
 from deployments.bids.services.rounds import select_sites_for_bids
-from deployments.consent.rules import Machines
 from deployments.consent.selectors import resolve_allowed_sites
 from deployments.ensemble.document import serialize_ensemble
 from deployments.models import Deployment
 from deployments.needs.data import find_volume_homes, resolve_datasets
 from deployments.needs.watch import NeedCheck, for_pending_work
+from deployments.rules.confinement import list_missing_allowances
+from deployments.rules.consent import Machines
 from deployments.rules.demand import Demand
 from deployments.rules.states import Desired
 from deployments.rules.versions import extract_allocations

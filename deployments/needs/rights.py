@@ -9,13 +9,13 @@ from django.utils import timezone
 from capabilities.models import Identity, Team
 from capabilities.rules.snapshot import read_once
 from deployments.bids.services.bidding import compute_demand
-from deployments.consent.rules import Machines
 from deployments.costs.services.prices import sum_hourly_price
 from deployments.ensemble.replica_expansion import apply_replica_counts
 from deployments.models import Contract, Deployment, Schedule
 from deployments.needs.data import resolve_datasets
 from deployments.needs.watch import NeedCheck, for_pending_work
 from deployments.quotas.services import list_quota_violations, require_within_limits
+from deployments.rules.consent import Machines
 from deployments.schedules.checks import NEW, RUN, require_agreed_price
 from deployments.sharing.teams import START, require_owner_permission
 from deployments.submission import gate

@@ -5,12 +5,12 @@ from typing import Annotated, Any
 from pydantic import Field
 
 from capabilities.rules.refusal import Refusal
-from deployments.consent.rules import Machines
 from deployments.datasets.selectors import pin_dataset_versions
 from deployments.messages import MACHINES_HELP
 from deployments.models import Deployment
 from deployments.one_offs.rules import RUN, OneOffCommand
 from deployments.one_offs.services import build_one_off_submission, inherit_machine_choice
+from deployments.rules.consent import Machines
 from deployments.rules.names import derive_deployment_name
 from deployments.selectors import deployment_get
 from deployments.sleep.services import wake_and_require_running

@@ -5,7 +5,6 @@ from dataclasses import replace
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
-from deployments.consent.rules import Machines
 from deployments.consent.selectors import list_named_sites, resolve_deployment_sites
 from deployments.ensemble.document import serialize_ensemble
 from deployments.ensemble.model import HEALTHY, STARTED, AllocationSpec, Ensemble
@@ -19,6 +18,7 @@ from deployments.one_offs.rules import (
     get_one_off_service,
 )
 from deployments.remote.services.parts import build_address_environment
+from deployments.rules.consent import Machines
 from deployments.rules.references import NameOwners
 from deployments.rules.states import Desired
 from deployments.submission.submitted_file import SubmittedFile, parse_submitted_file

@@ -18,6 +18,7 @@ from deployments.chains.visibility import reveal_predecessors
 from deployments.costs.services.prices import sum_hourly_price
 from deployments.ensemble.problems import Problem
 from deployments.formats.manifest import Manifest
+from deployments.jobs.rules.repetitions import drop_repeated_events
 from deployments.jobs.rules.timeline_text import describe_job_events
 from deployments.manifest import build_deployment_manifest
 from deployments.models import Allocation, Bid, Deployment, DeploymentEvent, Update
@@ -41,7 +42,6 @@ from deployments.results.retention import describe_unfetched_results
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.rules.failures import may_fail_for_rights
-from deployments.rules.repetitions import drop_repeated_events
 from deployments.secrets.reveal import GeneratedSecretRow, GeneratedSecrets
 from deployments.selectors import list_placement_warnings
 from deployments.statements.failures import EndedWithAgreement, ServiceFailed, StoppedByLender

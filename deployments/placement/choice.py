@@ -18,12 +18,10 @@ from deployments.bids.rules.request import parse_offered_price, sum_node_resourc
 from deployments.bids.rules.signed import BidTerms
 from deployments.bids.services.bid_terms import GPU_NODES, PORTS, to_bid_units, to_port_units
 from deployments.bids.services.shortlist import list_oldest_nodes
-from deployments.consent.rules import RemoteOffer
 from deployments.datasets.selectors import DatasetLocality
 from deployments.ensemble.job_defaults import RUN_FOLDER
 from deployments.ensemble.model import EdgeSpec, Ensemble
 from deployments.ensemble.replica_expansion import list_spread_node_groups
-from deployments.graph.rules.labels import LinkMeasure
 from deployments.graph.selectors import build_providers_graph
 from deployments.models import Bid, BidRequest, Part
 from deployments.placement.matching import (
@@ -40,7 +38,9 @@ from deployments.placement.matching import (
     list_conflicting_constraints,
     solve_placement,
 )
+from deployments.rules.consent import RemoteOffer
 from deployments.rules.failures import PLACE_LOST
+from deployments.rules.links import LinkMeasure
 from deployments.rules.reasons import ReasonLine, build_reason_line
 from deployments.rules.states import Desired
 from deployments.versions.selectors import load_scaled_ensemble

@@ -11,7 +11,6 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from deployments.allowances.rights import assign_container_rights
-from deployments.allowances.rules.rights import ContainerRights
 from deployments.bids.rules.request import (
     list_static_ports,
     sum_node_resources,
@@ -33,6 +32,7 @@ from deployments.formats.answers import GivenPort
 from deployments.models import LOCK_ORDER, Allocation, Contract, Deployment, JobShell
 from deployments.placement.neighbours import Neighbours, PlacedInstance
 from deployments.rules import states
+from deployments.rules.container_rights import ContainerRights
 from deployments.rules.pins import dump_pins
 from deployments.rules.ports import close_ports
 from deployments.rules.runtime import compute_runtime_limits

@@ -17,7 +17,6 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.model import Ensemble
-from deployments.graph.rules.labels import LinkMeasure
 from deployments.models import BidRequest
 from deployments.placement.choice import (
     PricedBid,
@@ -28,6 +27,7 @@ from deployments.placement.choice import (
     to_priced_bids,
 )
 from deployments.placement.matching import Links
+from deployments.rules.links import LinkMeasure
 from deployments.rules.states import Desired
 from deployments.versions.selectors import load_scaled_ensemble
 from node.logger.rules.context import wrap_with_current_context

@@ -37,8 +37,8 @@ from deployments.results.release import announce_deletion
 from deployments.results.retention import build_only_copy_filter
 from deployments.rules import states
 from deployments.secrets.services import read_build_dockerfile
+from deployments.services.pause_marks import clear_pause_marks
 from deployments.services.timeline import broadcast_deployment_change
-from deployments.sleep.marks import clear_pause_marks
 from deployments.updates.rules.assets import list_private_images
 from deployments.usage.services import store_final_usage
 from node.hosts.selectors import get_leader_node

@@ -5,13 +5,13 @@ from datetime import datetime
 from typing import Final
 
 from capabilities.rules.refusal import Refusal
-from deployments.consent.rules import Machines
 from deployments.costs.services.prices import check_ensemble_price, find_price_limit
 from deployments.ensemble.document import deserialize_ensemble
 from deployments.ensemble.parse import EnsembleParseResult
 from deployments.models import Deployment, Schedule
 from deployments.one_offs.rules import OneOffCommand
 from deployments.one_offs.services import build_one_off_submission, inherit_machine_choice
+from deployments.rules.consent import Machines
 from deployments.rules.outcomes import Outcome
 from deployments.rules.references import NameOwners
 from deployments.schedules.messages import OneOff

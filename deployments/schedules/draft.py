@@ -7,13 +7,13 @@ from capabilities.models import Identity
 from capabilities.rules.full_disk import require_free_disk
 from capabilities.rules.refusal import Refusal
 from capabilities.services import authorize
-from deployments.consent.rules import Machines
 from deployments.costs.services.prices import AGREE, check_ensemble_price
 from deployments.datasets.selectors import pin_dataset_versions
 from deployments.ensemble.document import deserialize_ensemble, serialize_ensemble
 from deployments.ensemble.model import Ensemble, Timing
 from deployments.ensemble.parse import parse_ensemble
 from deployments.models import Schedule
+from deployments.rules.consent import Machines
 from deployments.rules.names import NAME_MAX, derive_deployment_name, validate_deployment_name
 from deployments.schedules import checks, rules
 from deployments.schedules.messages import OneOff, ScheduleSetRequest

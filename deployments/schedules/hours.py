@@ -18,9 +18,9 @@ from deployments.schedules import checks
 from deployments.schedules.rules import CORRECTION
 from deployments.schedules.runs import lock_schedule, prune_schedule_runs
 from deployments.schedules.statements import NameTakenByNewerDeployment
+from deployments.services.pause_marks import set_off_hours
 from deployments.services.stop import request_deployment_stop
 from deployments.sharing.teams import require_start_permission
-from deployments.sleep.marks import set_off_hours
 from deployments.statements.requests import OutsideHours
 from node.periodic.hours import WeeklyHours
 

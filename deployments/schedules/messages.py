@@ -7,7 +7,6 @@ from pydantic import Field
 
 from capabilities.rules.statements import Statement
 from capabilities.statement_columns import load_reason
-from deployments.consent.rules import Machines
 from deployments.ensemble.model import IfMissed, IfRunning
 from deployments.messages import (
     AGREED_HELP,
@@ -19,6 +18,7 @@ from deployments.messages import (
     UPLOAD_HELP,
 )
 from deployments.quotas.rules import RUNTIME_MAX_S
+from deployments.rules.consent import Machines
 from deployments.rules.names import NAME_MAX
 from deployments.rules.overrides import Setting
 from deployments.updates.rules.difference import Difference

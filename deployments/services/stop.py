@@ -15,8 +15,8 @@ from deployments.rules.events import EventKind
 from deployments.rules.failures import build_overdue_reason
 from deployments.rules.states import Desired
 from deployments.selectors import build_launched_filter
+from deployments.services.pause_marks import clear_pause_marks
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
-from deployments.sleep.marks import clear_pause_marks
 from deployments.statements.requests import AnnouncedRuntimeExceeded, MaxRuntimeReached
 from deployments.versions.selectors import load_version_ensemble
 from node.models import Node

@@ -20,6 +20,7 @@ from deployments.models import Allocation, Deployment, Sleep
 from deployments.one_offs.rules import RUN_OF
 from deployments.rules import states
 from deployments.rules.events import EventKind
+from deployments.services.pause_marks import mark_asleep
 from deployments.services.stop import request_deployment_stop
 from deployments.services.timeline import (
     broadcast_deployment_change,
@@ -28,7 +29,6 @@ from deployments.services.timeline import (
 )
 from deployments.sharing.teams import require_start_permission
 from deployments.sleep import rules
-from deployments.sleep.marks import mark_asleep
 from deployments.sleep.rules import InstanceActivity, SleepAction
 from deployments.sleep.selectors import describe_wake_progress, is_waking
 from deployments.statements.demand import SleepAnnounced

@@ -2,7 +2,7 @@
 
 from capabilities.rules.product import DMS
 from capabilities.rules.statements import Statement, statement
-from deployments.allowances.rules.rights import RESTRICTIONS_TEXT
+from deployments.rules.container_rights import RESTRICTIONS_TEXT
 from deployments.rules.limit_hints import DISK
 from node.allowances.rules import DEFAULT_RIGHTS, PUBLIC_PORTS
 from node.machines.rules.quantities import format_byte_size

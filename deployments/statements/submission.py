@@ -1,7 +1,7 @@
 """The events of a new deployment or version: its defaults, its warnings, and what it replaces."""
 
 from capabilities.rules.statements import Statement, statement
-from deployments.consent.rules import OWN_ONLY_MESSAGE, Machines
+from deployments.rules.consent import OWN_ONLY_MESSAGE, Machines
 from node.pages.rules.formats import format_time_span
 
 

@@ -15,12 +15,11 @@ from datetime import datetime
 
 from capabilities.models import Identity, Team
 from capabilities.rules.refusal import Refusal
-from deployments.allowances.rules.confinement import list_needed_allowances
 from deployments.allowances.services import require_allowed_options
 from deployments.bids.rules.request import RequestedEnsemble
 from deployments.bids.services.bidding import compute_demand
+from deployments.bids.services.constraints import build_ensemble_bid_request
 from deployments.bids.services.rounds import list_known_sites, select_sites_for_bids
-from deployments.consent.rules import AllowedSites, Machines, RemoteOffer, build_consent_refusal
 from deployments.consent.selectors import (
     is_confined_to_site,
     list_won_remote_offers,
@@ -42,7 +41,7 @@ from deployments.ensemble.parse import EnsembleParseResult
 from deployments.ensemble.replica_expansion import apply_replica_counts
 from deployments.models import Allocation, Deployment
 from deployments.placement.choice import to_remote_offer
-from deployments.placement.plan import (
+from deployments.plans.plan import (
     PlacementPlan,
     choose_winning_bids,
     collect_preview_bids,
@@ -50,12 +49,13 @@ from deployments.placement.plan import (
     plan_placement,
 )
 from deployments.quotas.services import require_quota
+from deployments.rules.confinement import list_needed_allowances
+from deployments.rules.consent import AllowedSites, Machines, RemoteOffer, build_consent_refusal
 from deployments.rules.names import derive_deployment_name
 from deployments.rules.states import TERMINAL
 from deployments.secrets.services import add_registry_logins
 from deployments.submission.submitted_file import SubmittedFile
 from deployments.versions.selectors import load_version_ensemble
-from deployments.volumes.homes import build_ensemble_bid_request
 from node.machines.services.hardware import usage_of
 from node.machines.services.ledger import NOBODY_AHEAD
 from node.models import Node

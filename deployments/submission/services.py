@@ -19,12 +19,11 @@ from capabilities.rules.statements import Statement
 from deployments.addresses.claims import claim_web_addresses, require_unclaimed_addresses
 from deployments.addresses.publishing import start_without_publications
 from deployments.allowances.rights import list_restriction_warnings, resolve_container_rights
-from deployments.allowances.rules.rights import MAY_BE_TIGHT, is_affected_by_restrictions
 from deployments.backups.recovery_notices import list_recovery_warnings
 from deployments.bids.services.bidding import compute_demand
+from deployments.bids.services.constraints import build_ensemble_bid_request
 from deployments.bids.services.rounds import list_local_nodes, select_sites_for_bids
 from deployments.chains.waits import build_waiting_reason, build_waits
-from deployments.consent.rules import Machines
 from deployments.costs.services.coverage import require_contract_capacity, require_usable_contracts
 from deployments.ensemble.model import AllocationType, Ensemble
 from deployments.ensemble.parse import EnsembleParseResult
@@ -36,6 +35,8 @@ from deployments.models import Deployment
 from deployments.networks.home_routers import find_sites_behind_routers, list_home_router_warnings
 from deployments.queue.services.queue import require_queue_capacity
 from deployments.quotas.services import require_within_limits
+from deployments.rules.consent import Machines
+from deployments.rules.container_rights import MAY_BE_TIGHT, is_affected_by_restrictions
 from deployments.rules.events import EventKind
 from deployments.rules.machines import MAY_BE_APART, can_share_network
 from deployments.rules.names import derive_deployment_name, validate_deployment_name
@@ -54,13 +55,12 @@ from deployments.submission.submitted_file import (
     override_max_runtime,
     parse_submitted_file,
 )
+from deployments.submission.version_changes import resolve_image_tags
 from deployments.uploads.services import require_uploaded_bundles
-from deployments.versions.changes import resolve_image_tags
 from deployments.versions.hours import schedule_running_hours
 from deployments.versions.services import create_version
 from deployments.volumes.descriptions import describe_volumes
 from deployments.volumes.external import require_external_volumes
-from deployments.volumes.homes import build_ensemble_bid_request
 from deployments.volumes.network_shares import read_versions, require_no_new_network_shares
 from deployments.volumes.services import require_no_new_shared_writers, require_single_writer
 from node.actors.idempotency import record_affected_work

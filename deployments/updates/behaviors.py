@@ -10,12 +10,12 @@ from django.db import transaction
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.consent.rules import Machines
 from deployments.consent.services import set_deployment_machines
 from deployments.engine.update.changes import cancel_update, promote_update
 from deployments.messages import DeploymentRequest
 from deployments.models import Deployment
 from deployments.rules import states
+from deployments.rules.consent import Machines
 from deployments.rules.names import derive_deployment_name
 from deployments.rules.sharing import Level
 from deployments.secrets.services import require_secrets
@@ -23,6 +23,7 @@ from deployments.selectors import deployment_get
 from deployments.submission.compose_file import derive_project_name, parse_ensemble_or_compose
 from deployments.submission.kept_options import keep_earlier_options
 from deployments.submission.submitted_file import SubmittedFile, override_max_runtime
+from deployments.submission.version_changes import ChangeTriggers
 from deployments.updates import messages, selectors
 from deployments.updates.discarded_files import (
     describe_discarded_files,
@@ -48,7 +49,6 @@ from deployments.updates.services import (
     load_stored_file,
     lock_existing_deployment,
 )
-from deployments.versions.changes import ChangeTriggers
 from deployments.volumes.descriptions import describe_volumes
 from deployments.volumes.external import require_external_volumes
 from deployments.volumes.services import require_no_new_shared_writers

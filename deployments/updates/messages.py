@@ -4,7 +4,6 @@ from typing import Annotated, Any, Self
 
 from pydantic import Field, model_validator
 
-from deployments.consent.rules import Machines, Stranger
 from deployments.ensemble.limits import SERVICE_REPLICAS
 from deployments.formats.answers import Reason
 from deployments.messages import (
@@ -18,6 +17,7 @@ from deployments.messages import (
     DeploymentRequest,
 )
 from deployments.quotas.rules import RUNTIME_MAX_S
+from deployments.rules.consent import Machines, Stranger
 from deployments.rules.names import NAME_MAX
 from deployments.rules.overrides import Setting
 from deployments.updates.rules.difference import Difference

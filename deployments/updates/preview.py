@@ -8,7 +8,6 @@ from django.utils import timezone
 from capabilities.models import Identity
 from deployments.bids.services.bidding import compute_demand
 from deployments.bids.services.predecessors import list_pending_predecessors
-from deployments.consent.rules import Machines, Stranger
 from deployments.costs.services.prices import (
     add_standby_prices,
     check_plan_price,
@@ -17,15 +16,16 @@ from deployments.costs.services.prices import (
     load_hourly_prices,
     sum_hourly_price,
 )
-from deployments.engine.update_fit import preview_update_fit
 from deployments.ensemble.model import Ensemble
 from deployments.ensemble.replica_expansion import apply_replica_counts
-from deployments.placement.plan import plan_placement
+from deployments.plans.plan import plan_placement
 from deployments.quotas.services import list_quota_violations
 from deployments.rules import states
+from deployments.rules.consent import Machines, Stranger
 from deployments.rules.reasons import ReasonLine, build_reason_line
 from deployments.submission import gate
 from deployments.submission.submitted_file import SubmittedFile
+from deployments.updates.fit import preview_update_fit
 from deployments.updates.rules.difference import Difference, add_downtime_reasons, diff_ensembles
 from deployments.updates.services import VersionChange
 from deployments.versions.selectors import load_version_ensemble

@@ -3,10 +3,10 @@
 from dataclasses import dataclass
 
 from capabilities.models import Identity
-from deployments.consent.rules import Machines
 from deployments.ensemble.model import Ensemble
 from deployments.ensemble.problems import Problem
 from deployments.messages import NewDeploymentRequest
+from deployments.rules.consent import Machines
 from deployments.rules.discards import describe_unchanged_services
 from deployments.rules.names import derive_deployment_name
 from deployments.services.succession import list_same_name_deployments

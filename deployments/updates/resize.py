@@ -16,9 +16,9 @@ from deployments.ensemble.text.editing import (
 from deployments.models import Deployment
 from deployments.rules.overrides import Overrides, list_edited_settings, read_setting
 from deployments.submission.submitted_file import parse_submitted_file
+from deployments.submission.version_changes import ChangeTriggers
 from deployments.updates.messages import JobLimits
 from deployments.updates.services import VersionChange, build_version_change, load_stored_file
-from deployments.versions.changes import ChangeTriggers
 from deployments.versions.selectors import load_version_ensemble
 
 

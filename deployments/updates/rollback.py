@@ -8,10 +8,10 @@ from deployments.ensemble.model import AllocationType, Ensemble
 from deployments.ensemble.parse import parse_ensemble
 from deployments.models import Deployment, Version
 from deployments.rules.states import AllocationStatus
+from deployments.submission.version_changes import ChangeTriggers
 from deployments.updates.scale import scale_version
 from deployments.updates.selectors import get_rollback_version, get_version
 from deployments.updates.services import VersionChange, build_version_change, load_stored_file
-from deployments.versions.changes import ChangeTriggers
 from deployments.versions.selectors import load_version_ensemble
 
 

@@ -25,8 +25,8 @@ from deployments.ensemble.text.editing import (
 from deployments.models import Deployment, Version
 from deployments.rules.states import UpdateState
 from deployments.statements.submission import FileWarning
+from deployments.submission.version_changes import ChangeTriggers
 from deployments.updates.services import VersionChange, build_version_change
-from deployments.versions.changes import ChangeTriggers
 from deployments.versions.selectors import load_version_ensemble
 
 

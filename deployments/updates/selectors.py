@@ -31,9 +31,9 @@ from deployments.selectors import (
     visible_to,
 )
 from deployments.sharing.values import may_read_values
+from deployments.submission.bundle_comparer import describe_changed_files
 from deployments.updates.rules.difference import Difference, Item, diff_ensembles
 from deployments.updates.rules.version_status import Standing, derive_version_status
-from deployments.versions.files import describe_changed_files
 from deployments.versions.selectors import load_version_ensemble
 from deployments.volumes.services import list_unfinished_by_name
 from node.actors.rules.shapes import Shaped

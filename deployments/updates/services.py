@@ -39,6 +39,7 @@ from deployments.submission.kept_options import StoredFile
 from deployments.submission.references import resolve_name_owners
 from deployments.submission.services import record_version_notices, require_deployable
 from deployments.submission.submitted_file import apply_site_defaults
+from deployments.submission.version_changes import ChangeTriggers, assign_revisions
 from deployments.updates.rights import GuestPermissions, is_guest_author, transfer_uploads_to_owner
 from deployments.updates.rules.difference import (
     Difference,
@@ -50,7 +51,6 @@ from deployments.updates.selectors import (
     build_history_entries,
     defer_version_documents,
 )
-from deployments.versions.changes import ChangeTriggers, assign_revisions
 from deployments.versions.hours import schedule_running_hours
 from deployments.versions.selectors import load_version_allocations, load_version_ensemble
 from deployments.versions.services import create_next_version

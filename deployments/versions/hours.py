@@ -4,7 +4,7 @@ from django.utils import timezone
 
 from deployments.ensemble.model import Ensemble
 from deployments.models import Deployment, Schedule
-from deployments.sleep.marks import set_off_hours
+from deployments.services.pause_marks import set_off_hours
 
 
 def schedule_running_hours(deployment: Deployment, ensemble: Ensemble) -> None:

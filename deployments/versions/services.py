@@ -6,10 +6,10 @@ from django.db import transaction
 from django.db.models import Count, Max, Q
 
 from capabilities.config.numbers import NUMBERS
-from deployments.compose.attached_file import detach_compose_file
 from deployments.ensemble.document import serialize_ensemble
 from deployments.ensemble.graph import compute_start_levels
 from deployments.ensemble.model import COMPLETED, Ensemble
+from deployments.formats.attached_compose_file import detach_compose_file
 from deployments.models import Allocation, Deployment, Version
 from deployments.rules.overrides import Overrides
 from deployments.rules.states import Desired

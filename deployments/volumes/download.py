@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from deployments.ensemble.model import PUBLIC_EGRESS
-from deployments.images.rules import FETCH
+from deployments.rules.images import FETCH
 
 MOUNT_POINT: Final = "/volume"
 WEB_SCHEMES: Final = ("https://", "http://")

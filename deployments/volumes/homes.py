@@ -23,9 +23,6 @@ from deployments.backups.recovery_selectors import (
 )
 from deployments.bids.rules.request import RequestedEnsemble, RequestedNode
 from deployments.bids.services.bidding import list_location_mismatches
-from deployments.bids.services.failed_starts import explain_avoided_machines
-from deployments.bids.services.job_packages import list_node_frameworks
-from deployments.bids.services.predecessors import build_deployment_claimant
 from deployments.ensemble.document import deserialize_volumes
 from deployments.ensemble.model import Ensemble, NodeSpec
 from deployments.ensemble.replica_expansion import group_by_service
@@ -242,47 +239,11 @@ def _build_pending_volumes(owner: Identity, names: set[str]) -> list[Volume]:
     ]
 
 
-def build_ensemble_bid_request(
-    owner: Identity, ensemble: Ensemble, deployment_name: str
-) -> RequestedEnsemble:
-    """Return the bid request for an ensemble that would be the owner's deployment with the name `deployment_name`."""
-    return _pin_to_volume_homes(
-        RequestedEnsemble.from_ensemble(ensemble), locate_volume_homes(owner, ensemble, deployment_name)
-    )
-
-
-def build_deployment_bid_request(
-    deployment: Deployment, ensemble: Ensemble, names: Sequence[str] | None = None
-) -> RequestedEnsemble:
-    """Return the bid request for a deployment, or for its ensemble nodes with these names."""
-    places = locate_volume_homes(
-        deployment.owner, ensemble, deployment.name, deployment.pk, deployment.predecessors
-    )
-    update = deployment.updates.filter(pk=deployment.update_id).first() if deployment.update_id else None
-    moving = update.origins if update else {}  # their volumes come along
-    held = {
-        name: homes
-        for name, homes in places.items()
-        if name not in moving and not _may_leave(deployment, homes)
-    }
-    requested = replace(
-        RequestedEnsemble.from_ensemble(ensemble, names), claimant=build_deployment_claimant(deployment)
-    )
-    requested = _pin_to_volume_homes(requested, held, deployment.pk)
-    nodes = (
-        replace(node, frameworks=list_node_frameworks(deployment, ensemble, node.name))
-        for node in requested.nodes
-    )
-    requested = replace(requested, nodes=tuple(nodes))
-    if deployment.only_tasks and len(ensemble.allocations) == 1 and not update:
-        is_pinned = any(node.peer for node in requested.nodes)
-        return requested.avoid_machines(explain_avoided_machines(deployment, is_pinned=is_pinned))
-    return requested
-
-
-def _pin_to_volume_homes(
+def pin_to_volume_homes(
     requested: RequestedEnsemble, places: Mapping[str, VolumeHomes], key: str = ""
 ) -> RequestedEnsemble:
+    """Return the request in which each ensemble node asks only the node that has its volumes."""
+
     def pin_node(node: RequestedNode) -> RequestedNode:
         homes = places.get(node.name)
         if homes is None or not homes.copies:
@@ -315,7 +276,7 @@ def _pin_to_volume_homes(
     return replace(requested, nodes=tuple(map(pin_node, requested.nodes)))
 
 
-def _may_leave(deployment: Deployment, homes: VolumeHomes) -> bool:
+def may_leave_volumes(deployment: Deployment, homes: VolumeHomes) -> bool:
     """Say whether `failure_recovery: redeploy` takes an ensemble node away: its node is lost, or has declined it."""
     if not homes.spec.redeploys or homes.spec.restores or homes.spec.peer or not homes.copies:
         return False

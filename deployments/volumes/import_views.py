@@ -12,10 +12,10 @@ from django.utils.html import format_html
 from django.views.decorators.http import require_http_methods
 
 from capabilities.rules.refusal import Refusal
-from deployments.consent.rules import CONSENT_NEEDED
 from deployments.costs.views.prices import invoke_with_answers
 from deployments.ensemble.text.placeholders import escape_request_placeholders
 from deployments.pages.form.page import NEW
+from deployments.rules.consent import CONSENT_NEEDED
 from deployments.volumes.forms import DownloadForm, NewVolumeForm, TargetVolumeForm
 from deployments.volumes.selectors import FILES
 from node.models import Volume

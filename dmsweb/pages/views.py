@@ -13,6 +13,7 @@ from capabilities.people.join_requests import list_managed_join_requests
 from deployments.arrays.pages.lines import ArrayLine, count_arrays_by_state, list_array_lines
 from deployments.arrays.selectors import arrays_visible_to
 from deployments.chains.visibility import reveal_predecessors
+from deployments.jobs.rules.repetitions import drop_repeated_events
 from deployments.lending.views import build_lending_banner
 from deployments.machines.messages import PoolRequest
 from deployments.machines.views import load_visible_pool
@@ -27,7 +28,6 @@ from deployments.pages.listing import (
 )
 from deployments.quotas.views import build_quota_meters
 from deployments.rules import states
-from deployments.rules.repetitions import drop_repeated_events
 from deployments.selectors import list_deployments, list_latest_events
 from deployments.views import INFO, LIST, NEW
 from dmsweb.accounts.roles import get_role_name, load_role_lapse

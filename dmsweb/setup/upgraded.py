@@ -23,11 +23,9 @@ from capabilities.rules.atomic_files import create_private_file
 from capabilities.rules.refusal import Refusal
 from capabilities.selectors import get_site_context
 from deployments.bids.services.rounds import REQUEST
-from deployments.consent.rules import Machines
 from deployments.consent.selectors import resolve_allowed_sites
 from deployments.ensemble.parse import parse_ensemble
 from deployments.ensemble.replica_expansion import list_shared_writer_warnings
-from deployments.images.rules import OWN
 from deployments.images.selectors import list_instance_images
 from deployments.models import (
     Allocation,
@@ -40,6 +38,8 @@ from deployments.models import (
     Version,
     WebAddress,
 )
+from deployments.rules.consent import Machines
+from deployments.rules.images import OWN
 from deployments.rules.ports import close_ports
 from deployments.rules.states import UNFINISHED
 from deployments.secrets.rules.masking import can_mask

@@ -1,5 +1,5 @@
 // Decides which files of a folder are sent. The site applies the rules, so that they exist only once:
-// deployments/formats/selection/browser.py has the protocol.
+// deployments/pages/form/folder_query.py has the protocol.
 // An entry has the `steps` of its path in the folder, and a `file` unless it is a folder.
 const dialog = document.getElementById("private-dialog");
 const NAMED_MAX = 6;

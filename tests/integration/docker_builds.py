@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from docker import DockerClient
 
-from deployments.images.rules import derive_image_name
+from deployments.rules.images import derive_image_name
 from dmsweb.client.uploads.scan import scan_into_bundle
 from tests.integration.docker_rig import Rig
 from workers.executors.order import ExecutionRequest

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from docker import DockerClient
 
-from deployments.images.rules import BUILT
+from deployments.rules.images import BUILT
 from tests.integration.docker_builds import Build
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support.engine import is_podman

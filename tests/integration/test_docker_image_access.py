@@ -14,7 +14,7 @@ from docker import DockerClient
 from docker.errors import APIError, NotFound
 from docker.utils import parse_repository_tag
 
-from deployments.images.rules import PinnedImage
+from deployments.rules.images import PinnedImage
 from tests.integration.docker_builds import Build
 from tests.integration.docker_registry import (
     Registry,

@@ -13,7 +13,7 @@ PAGE = (ROOT / "docs/development/architecture.md").read_text(encoding="utf-8")
 # The import linter cannot match the end of a name.
 ENTRY_POINT = re.compile(r"\.(admin|apps|urls|pages|comparisons|\w*api|\w*behaviors|\w*forms|\w*views)(\.|$)")
 ENGINE = re.compile(r"deployments\.engine\b")
-BUILT_ON_ENGINE = re.compile(r"deployments\.(engine|updates|moves|schedules|sleep|scaling)\b")
+BUILT_ON_ENGINE = re.compile(r"deployments\.(engine|plans\.preview|updates|moves|schedules|sleep|scaling)\b")
 
 
 def read_imports(package):
@@ -74,7 +74,7 @@ def test_only_listed_modules_check_budget_quota_consent_and_allowances():
     files = (ROOT / "deployments").rglob("*.py")
     assert {str(one.relative_to(ROOT)) for one in files if checks.search(one.read_text("utf-8"))} == {
         "deployments/submission/gate.py",
-        "deployments/placement/plan.py",  # a plan lists what the gate would refuse
+        "deployments/plans/plan.py",  # a plan lists what the gate would refuse
         "deployments/engine/admission.py",  # a provider admits the jobs of other sites
         "deployments/remote/services/bids.py",
     }

@@ -14,7 +14,7 @@ from docker.errors import APIError, ImageNotFound, NotFound
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.variables import parse_variables
 from deployments.ensemble.workload.options import NO_NETWORK, SHARED_NETWORK
-from deployments.images.rules import FETCH
+from deployments.rules.images import FETCH
 from node.allowances.rules import DEVICES
 from node.machines.rules.gpus import normalize_gpu_vendor
 from node.machines.rules.instances import to_public_allocation_id

@@ -8,8 +8,8 @@ from typing import Protocol
 from deployments.ensemble.workload.model import Workload
 from deployments.ensemble.workload.networks import NetworkAttachment
 from deployments.formats.entries import BundleEntry
-from deployments.images.rules import PinnedImage
 from deployments.networks.rules.names import InstanceNames
+from deployments.rules.images import PinnedImage
 from deployments.rules.ports import PortBinding
 from deployments.rules.progress import Progress
 from deployments.scripts.pins import Pins

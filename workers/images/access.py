@@ -12,7 +12,7 @@ from enum import Enum
 from pathlib import Path
 from typing import Final
 
-from deployments.images.rules import BUILT, OWN
+from deployments.rules.images import BUILT, OWN
 from node.allowances.rules import IMAGES, build_image_allowance
 from workers.docker.engine import Engine
 from workers.docker.rules.documents import Image

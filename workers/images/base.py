@@ -20,7 +20,7 @@ from docker.errors import APIError, DockerException, ImageNotFound
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.file_locks import hold_file_lock
-from deployments.images.rules import FETCH, OWN
+from deployments.rules.images import FETCH, OWN
 from workers.images.base_files import BaseImageLayer, build_busybox_layer, build_host_tools_layer
 from workers.images.engine_requests import parse_engine_event
 from workers.volumes.fetch.image import add_fetch_command

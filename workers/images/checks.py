@@ -15,7 +15,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.hosts import is_public
 from deployments.ensemble.workload.model import Workload
 from deployments.ensemble.workload.options import parse_platform_architecture
-from deployments.images.rules import ALWAYS, BUILT, ID, NEVER
+from deployments.rules.images import ALWAYS, BUILT, ID, NEVER
 from deployments.secrets.rules.registries import HUB, parse_image_registry
 from node.allowances.rules import AllowanceHint, build_image_allowance
 from node.images.rules import normalize_image_name

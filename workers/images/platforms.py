@@ -9,7 +9,7 @@ from docker.errors import NotFound
 from capabilities.config.numbers import NUMBERS
 from deployments.ensemble.workload.model import Workload
 from deployments.ensemble.workload.options import ARCHITECTURES, parse_platform_architecture
-from deployments.images.rules import OWN
+from deployments.rules.images import OWN
 from workers.docker.engine import Engine
 from workers.docker.rules.documents import Container, Image, merge_fields
 

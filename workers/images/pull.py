@@ -9,7 +9,7 @@ from docker.utils import parse_repository_tag
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.file_locks import hold_file_lock
-from deployments.images.rules import FETCH
+from deployments.rules.images import FETCH
 from node.machines.rules.quantities import format_mebibytes
 from node.workers.progress import REPORT_EVERY_S, Reporter
 from workers.docker.engine import Engine

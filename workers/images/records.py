@@ -15,7 +15,7 @@ from typing import Final
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.atomic_files import write_atomically
-from deployments.images.rules import PinnedImage
+from deployments.rules.images import PinnedImage
 from workers.docker.engine import Engine
 from workers.docker.rules.documents import Image
 from workers.executors.order import ExecutionRequest

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
-from deployments.images.rules import ALWAYS, NEVER, PinnedImage, list_digest_references
+from deployments.rules.images import ALWAYS, NEVER, PinnedImage, list_digest_references
 from workers.docker.engine import Engine
 from workers.docker.rules.documents import Image
 from workers.executors.base import Cause, ExecutorError

@@ -7,7 +7,7 @@ from dataclasses import replace
 from django.conf import settings
 
 from capabilities.models import Identity
-from deployments.formats.code_files import is_code_name, is_settings_name
+from deployments.code.rules.files import is_code_name, is_settings_name
 from deployments.formats.entries import (
     FOLDER,
     LINK,

@@ -8,8 +8,6 @@ from django.conf import settings
 
 from deployments.allocations.rules.stop_timeout import resolve_stop_timeout_s
 from deployments.allowances.rights import resolve_container_rights
-from deployments.allowances.rules.confinement import list_execution_violations
-from deployments.allowances.rules.rights import ContainerRights
 from deployments.caches.selectors import has_cache
 from deployments.ensemble.model import NO_EGRESS, AllocationSpec
 from deployments.firewall.selectors import adapt_environment_to_egress, compute_deployment_egress
@@ -17,6 +15,8 @@ from deployments.images.retention import record_instance_image, resolve_pinned_i
 from deployments.lending.pauses import find_guest_grace_s
 from deployments.models import Allocation, Deployment
 from deployments.networks.rules.names import build_instance_names, list_subnet_attachments
+from deployments.rules.confinement import list_execution_violations
+from deployments.rules.container_rights import ContainerRights
 from deployments.rules.pins import load_pins
 from deployments.services.timeline import record_node_notice
 from deployments.statements.service_notices import DefaultRightsWithdrawn

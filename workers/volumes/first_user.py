@@ -11,7 +11,7 @@ from functools import partial
 
 from django.conf import settings
 
-from deployments.images.rules import FETCH
+from deployments.rules.images import FETCH
 from workers.executors.order import ExecutionRequest, Mount
 from workers.volumes.editor import VolumeEditor
 from workers.volumes.folders import get_unclaimed_marker, mark_unclaimed

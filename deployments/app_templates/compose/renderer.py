@@ -12,7 +12,6 @@ from urllib.parse import urlsplit
 from capabilities.config.numbers import NUMBERS, Numbers
 from capabilities.rules.refusal import Refusal
 from deployments.addresses.rules import LABEL_MAX, AddressClaim, WebPort, format_address_claims
-from deployments.allowances.rules.confinement import list_missing_allowances
 from deployments.app_templates.compose import form
 from deployments.app_templates.compose.dialect import TemplateDialect
 from deployments.app_templates.compose.header import strip_unprintable
@@ -36,6 +35,7 @@ from deployments.ensemble.document import serialize_ensemble
 from deployments.ensemble.problems import Problem
 from deployments.ensemble.secrets import list_ensemble_secrets
 from deployments.ensemble.text.placeholders import SECRET, protect_secret_references
+from deployments.rules.confinement import list_missing_allowances
 from deployments.secrets.rules.generated import PREFIX, find_signing_secret_name, is_generated_secret
 
 # Returns the web addresses for the ports of the deployment with this name.

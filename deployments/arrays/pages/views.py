@@ -23,7 +23,6 @@ from deployments.arrays.selectors import arrays_visible_to, describe_array_acces
 from deployments.arrays.services import mark_array_watched
 from deployments.chains.views import load_pipeline
 from deployments.chains.visibility import reveal_predecessors
-from deployments.consent.rules import CONSENT_NEEDED
 from deployments.costs.views.prices import invoke_with_answers
 from deployments.ensemble.document import deserialize_ensemble
 from deployments.exec.services import EXEC
@@ -31,6 +30,7 @@ from deployments.logs.responses import LOGS
 from deployments.models import Array, Deployment
 from deployments.pages.form.array_fields import ARRAY_NEW
 from deployments.results.retention import describe_unfetched_results
+from deployments.rules.consent import CONSENT_NEEDED
 from deployments.sharing.values import may_read_array_values
 from node.actors.invocation import can_invoke
 from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities

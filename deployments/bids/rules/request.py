@@ -6,7 +6,6 @@ from typing import Any, Final, TypedDict
 from uuid import UUID
 
 from capabilities.rules.refusal import Reason, Refusal
-from deployments.allowances.rules.confinement import list_needed_allowances
 from deployments.ensemble.graph import has_early_start_condition, map_cross_node_dependencies
 from deployments.ensemble.model import (
     EGRESS,
@@ -23,12 +22,13 @@ from deployments.ensemble.secrets import list_allocation_secrets
 from deployments.ensemble.unsupported_fields import UNSUPPORTED_VOLUME_TYPES, list_unsupported_volumes
 from deployments.ensemble.workload.model import CONTAINER_OPTIONS, WORKLOAD_FEATURES
 from deployments.ensemble.workload.virtual_machine import KVM, UEFI
-from deployments.images.rules import FETCH
+from deployments.rules.confinement import list_needed_allowances
 from deployments.rules.cuda import (
     find_declared_cuda,
     find_max_compute_capability,
     find_min_compute_capability,
 )
+from deployments.rules.images import FETCH
 from deployments.rules.runtime import compute_max_duration_s
 from deployments.scripts.frameworks import Framework
 from node.allowances.rules import UNNAMED, WITH_PATH, parse_allowance_name

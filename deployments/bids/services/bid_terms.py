@@ -14,13 +14,13 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.key.custody import node_key
 from capabilities.rules.hosts import is_loopback_host
 from capabilities.rules.snapshot import read_in_groups
-from deployments.allowances.rules.rights import ContainerRights
 from deployments.bids.rules.request import RequestedNode
 from deployments.bids.rules.signed import BidTerms, GpuKind, sign_bid, sign_refusal
 from deployments.bids.services.locks import get_bid_lock_s
 from deployments.costs.rules.tariff import compute_contract_hour_price
 from deployments.ensemble.workload.virtual_machine import KVM
 from deployments.models import Contract
+from deployments.rules.container_rights import ContainerRights
 from deployments.rules.reasons import ReasonLine
 from node.hosts.rules.lease import get_own_leader_term
 from node.machines.rules.executors import get_abilities

@@ -12,7 +12,6 @@ from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason
 from capabilities.selectors import get_site_identity
-from deployments.allowances.rules.confinement import explain_missing_allowances
 from deployments.bids.rules.location import is_at_location, may_be_rejected
 from deployments.bids.rules.request import (
     RequestedEnsemble,
@@ -26,6 +25,7 @@ from deployments.ensemble.model import EGRESS, Ensemble
 from deployments.ensemble.unsupported_fields import UNSUPPORTED_VOLUME_TYPES
 from deployments.ensemble.workload.options import parse_platform_architecture
 from deployments.ensemble.workload.virtual_machine import ALONE, KVM, UEFI
+from deployments.rules.confinement import explain_missing_allowances
 from deployments.rules.cuda import explain_unusable_gpus
 from deployments.rules.demand import Demand
 from deployments.rules.reasons import TRANSIENT, VOLUME_HERE, ReasonLine, build_reason_line

@@ -33,13 +33,13 @@ from deployments.bids.services.shortlist import (
     iter_candidate_nodes,
     list_oldest_nodes,
 )
-from deployments.consent.rules import CONSENT, AllowedSites, RemoteOffer, build_own_only_reason
 from deployments.consent.selectors import resolve_deployment_sites
 from deployments.costs.services.coverage import ContractCoverage, ContractProviders
 from deployments.ensemble.model import Ensemble
 from deployments.lending.pauses import list_pauses_for_owner
 from deployments.models import Bid, BidRequest, Deployment, Part
 from deployments.rules import states
+from deployments.rules.consent import CONSENT, AllowedSites, RemoteOffer, build_own_only_reason
 from deployments.rules.reasons import ReasonLine, build_reason_line, fill_reason_fields
 from deployments.statements.groups import format_group_names
 from deployments.versions.selectors import load_version_ensemble

@@ -4,8 +4,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final, Literal
 
+from deployments.code.rules.files import EarlierResultPaths, is_code_entry
 from deployments.formats.bundle import compute_chunk_digest
-from deployments.formats.code_files import EarlierResultPaths, is_code_entry
 from deployments.formats.entries import FOLDER, BundleEntry
 
 MARK_LENGTH: Final = 7

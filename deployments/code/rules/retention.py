@@ -7,8 +7,8 @@ from collections.abc import Iterable
 from itertools import accumulate
 from typing import Final
 
+from deployments.code.rules.files import is_code_entry
 from deployments.formats.bundle import compute_chunk_digest
-from deployments.formats.code_files import is_code_entry
 from deployments.formats.entries import BundleEntry
 
 # A program also needs files that do not look like code, such as its prompts, or the README that its build reads.

@@ -4,8 +4,8 @@ from typing import Any
 
 from pydantic import Field
 
-from deployments.consent.rules import Machines
 from deployments.costs.services.prices import check_ensemble_price, set_price_limit
+from deployments.rules.consent import Machines
 from deployments.submission.submitted_file import parse_submitted_file
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message

@@ -9,13 +9,13 @@ from typing import Any
 from capabilities.models import Identity, Team
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.bids.rules.request import sum_node_resources, to_ledger_resources
-from deployments.consent.rules import Machines
 from deployments.costs.rules.tariff import compute_contract_hour_price
 from deployments.ensemble.model import Ensemble
 from deployments.ensemble.standby import format_standby_name
 from deployments.models import Bid, Contract, Deployment, PriceLimit
 from deployments.models.allocation import SERVING_OR_SPARE
-from deployments.placement.plan import PlacementPlan, plan_placement
+from deployments.plans.plan import PlacementPlan, plan_placement
+from deployments.rules.consent import Machines
 from deployments.submission.submitted_file import SubmittedFile
 from deployments.versions.selectors import load_scaled_ensemble
 from node.machines.services.hardware import usage_of

@@ -10,8 +10,8 @@ from django.shortcuts import redirect
 from django.views.decorators.http import require_POST
 
 from capabilities.rules.refusal import Refusal
-from deployments.consent.rules import CONSENT_NEEDED
 from deployments.consent.views import PRICE_CHANGED, accept_posted_sites, has_site_price_changed
+from deployments.rules.consent import CONSENT_NEEDED
 from node.pages.requests import flash_refusals, invoke_as_user
 from node.profile.rules.money import ABOVE_LIMIT, Money
 

@@ -9,7 +9,6 @@ from collections.abc import Iterator
 from datetime import datetime
 
 from capabilities.rules.statements import Statement
-from deployments.backups.rules import is_node_lease_expired
 from deployments.engine.facts import DeploymentFacts
 from deployments.engine.plan import Action, MarkLost, WriteOff
 from deployments.engine.rules.batches import group_instances
@@ -17,6 +16,7 @@ from deployments.engine.rules.phases import Phase
 from deployments.engine.subjects import Instance
 from deployments.remote.rules.leases import compute_lost_timeout
 from deployments.rules.failures import Cause
+from deployments.rules.recovery_stages import is_node_lease_expired
 from deployments.rules.states import PartState
 from deployments.statements.absences import OwnMachineLost, SiteAgreementEnded, SiteLeaseOver, SiteSilent
 

@@ -4,12 +4,12 @@ from collections.abc import Iterator
 from datetime import datetime
 
 from capabilities.rules.statements import PlainText
-from deployments.backups.rules import RecoveryStage, RecoveryTarget
 from deployments.engine.facts import DeploymentFacts
 from deployments.engine.plan import AbandonRestores, Action, AdoptVolumes, RestoreVolumes
 from deployments.engine.rules.batches import retire_or_discard
 from deployments.engine.rules.phases import WAITING
 from deployments.engine.subjects import Instance
+from deployments.rules.recovery_stages import RecoveryStage, RecoveryTarget
 from deployments.rules.states import Desired
 from deployments.statements.steps import RestoresComplete, RestoresUnneeded, RestoringVolumes
 

@@ -4,7 +4,6 @@ from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime
 
 from capabilities.rules.statements import PlainText, Statement
-from deployments.backups.rules import is_node_lease_expired
 from deployments.engine.facts import DeploymentFacts, RoundFailed
 from deployments.engine.plan import Action, AllowQueueing, Drop, Explain, Retire
 from deployments.engine.rules import rollout, wording
@@ -14,6 +13,7 @@ from deployments.engine.subjects import Instance
 from deployments.ensemble.model import AllocationType
 from deployments.rules.events import News
 from deployments.rules.failures import WRITTEN_OFF, Cause
+from deployments.rules.recovery_stages import is_node_lease_expired
 from deployments.rules.states import AllocationStatus, Desired, Interruption
 from deployments.statements.absences import OwnMachineGivenUp, OwnMachineLost
 from deployments.statements.failures import ServiceFailed, build_end_cause

@@ -11,10 +11,10 @@ from deployments.engine.rules import placement, rollout, wording
 from deployments.engine.rules.retirement import can_relocate
 from deployments.engine.subjects import Instance, MoveFacts, UpdateFacts
 from deployments.ensemble.model import PAUSE
-from deployments.moves.statements import NothingLeftToMove, VolumesNotCopied
 from deployments.rules.failures import Cause
 from deployments.rules.reasons import ReasonLine
 from deployments.rules.states import ROLLBACK_STATES, AllocationStatus, Desired, TransferState, UpdateState
+from deployments.statements.moves import NothingLeftToMove, VolumesNotCopied
 from deployments.statements.placement import (
     FailedCheck,
     FormerMachineRefuses,

@@ -13,7 +13,6 @@ from deployments.engine.plan import (
     list_service_names,
 )
 from deployments.engine.subjects import Instance, MachineFacts, UpdateFacts
-from deployments.moves.statements import Moving
 from deployments.rules.failures import (
     PLACE_LOST,
     Cause,
@@ -32,6 +31,7 @@ from deployments.rules.states import (
 )
 from deployments.statements.failures import EndedWithAgreement, ServiceFailed, StoppedByLender
 from deployments.statements.launch import UnreadyService
+from deployments.statements.moves import Moving
 from deployments.statements.pauses import (
     Continuation,
     MachineBeingDrained,

@@ -18,10 +18,10 @@ from deployments.engine import plan
 from deployments.engine.subjects import UpdateFacts
 from deployments.engine.update import moves
 from deployments.models import Deployment, Version
-from deployments.moves.statements import MoveStateChanged, MovingOnNotice
 from deployments.rules.events import EventKind, News
 from deployments.rules.states import ROLLBACK_STATES, UPDATE_ENDED, UpdateState
 from deployments.services.timeline import record_timeline_event
+from deployments.statements.moves import MoveStateChanged, MovingOnNotice
 from deployments.statements.placement import AskingOtherMachines
 from deployments.statements.updates import UpdateStateChanged
 from deployments.versions.selectors import (

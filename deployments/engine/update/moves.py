@@ -15,16 +15,16 @@ from deployments import models
 from deployments.engine.subjects import MachineFacts, MoveFacts
 from deployments.ensemble.model import Ensemble
 from deployments.models import Deployment, Transfer
-from deployments.moves.statements import (
+from deployments.rules.events import EventKind
+from deployments.rules.states import ALLOCATION_TERMINAL, ROLLBACK_STATES, Desired, TransferState, UpdateState
+from deployments.services.timeline import record_timeline_event
+from deployments.statements.moves import (
     CopyingVolume,
     OlderVolumeCopyStays,
     VolumeCopyKept,
     VolumeCopyNotDeleted,
     VolumeMoved,
 )
-from deployments.rules.events import EventKind
-from deployments.rules.states import ALLOCATION_TERMINAL, ROLLBACK_STATES, Desired, TransferState, UpdateState
-from deployments.services.timeline import record_timeline_event
 from deployments.transfers.moves import list_volumes_to_move, require_movable_volumes
 from deployments.transfers.services import (
     cancel_transfer,

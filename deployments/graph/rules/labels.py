@@ -1,8 +1,7 @@
-"""The labels of an ensemble's graph: the worst state at a vertex, and the measured bandwidth at an edge."""
+"""The labels of an ensemble's graph: the worst state at a vertex."""
 
-import math
 from collections.abc import Sequence
-from typing import Protocol, TypedDict
+from typing import Protocol
 
 # An ensemble node shows the most important state of its allocations: the first one in this list.
 STATES_BY_SEVERITY = (
@@ -15,17 +14,6 @@ STATES_BY_SEVERITY = (
     "pending",
     "starting",
 )
-
-
-class LinkMeasure(TypedDict, total=False):
-    """The measured way between two machines, or the `error` that has prevented it."""
-
-    source: str
-    target: str
-    by: str
-    rtt_ms: float | None
-    bw_kbps: float | None
-    error: str
 
 
 class AllocationStateSource(Protocol):
@@ -64,15 +52,3 @@ def pick_worst_state(states: Sequence[str]) -> str:
 def derive_ensemble_node_state(rows: Sequence[AllocationStateSource]) -> str:
     """Return the state of an ensemble node with these allocations."""
     return pick_worst_state([label_allocation_state(row) for row in rows])
-
-
-def read_bandwidth_kbps(link: LinkMeasure) -> float | None:
-    """Return the measured bandwidth in kbit/s; None if it was not requested.
-
-    Within a site it counts as unlimited, and after a failed measurement as 0.
-    """
-    if "bw_kbps" not in link:
-        return None
-    if link["bw_kbps"] is None:
-        return math.inf if link.get("rtt_ms") is not None else 0.0
-    return float(link["bw_kbps"])

@@ -5,9 +5,9 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from capabilities.rules.statements import Statement
+from deployments.jobs.rules.repetitions import TimelineEvent, drop_repeated_events
 from deployments.results.statements import ResultsStored
 from deployments.rules.failures import WRITTEN_OFF, Cause
-from deployments.rules.repetitions import TimelineEvent, drop_repeated_events
 from deployments.statements import absences, attempts, pauses, placement, replacement, requests, status
 from deployments.statements.failures import EndCause, EndedWithAgreement
 from deployments.statements.lists import format_names

@@ -14,7 +14,7 @@ from capabilities.limits.supplies import SharedSupply
 from capabilities.rules.product import ROOT
 from capabilities.rules.refusal import Refusal
 
-PROGRAM: Final = "deployments.formats.selection.browser"
+PROGRAM: Final = "deployments.pages.form.folder_query"
 CHECKS = SharedSupply("checks of folders", "folder_checks_at_once", "busy", "try again soon", status=503)
 
 

@@ -7,7 +7,7 @@ from deployments.bids.rules.request import RequestedEnsemble
 from deployments.bids.services.rounds import list_local_nodes, select_sites_for_bids
 from deployments.pages.form.rules import Fit, SizePreset
 from deployments.placement.choice import PricedBid, parse_bid_price
-from deployments.placement.plan import PlacementPlan
+from deployments.plans.plan import PlacementPlan
 from deployments.rules.reasons import TRANSIENT, ReasonLine, describe_reason
 from node.machines.services.ledger import ledger
 from node.models import Node, Peer

@@ -12,7 +12,7 @@ from typing import Any, Final
 from django.core.cache import cache
 
 from capabilities.rules.refusal import Refusal
-from deployments.placement.plan import send_bid_request
+from deployments.plans.plan import send_bid_request
 from node.models import Peer
 
 KEPT_S: Final = 30

@@ -8,7 +8,6 @@ from capabilities.models import Identity, Team
 from capabilities.people.services import get_visible_team
 from capabilities.rules.refusal import Refusal
 from deployments.bids.services.bidding import compute_demand
-from deployments.consent.rules import Machines
 from deployments.consent.selectors import resolve_allowed_sites
 from deployments.costs.price_forms import format_shown_price
 from deployments.ensemble.parse import parse_ensemble
@@ -29,7 +28,8 @@ from deployments.pages.form.machine_choices import (
 from deployments.pages.form.recent_bids import RecentBids
 from deployments.pages.form.rules import Fit
 from deployments.placement.choice import parse_bid_price
-from deployments.placement.plan import PlacementPlan, plan_placement
+from deployments.plans.plan import PlacementPlan, plan_placement
+from deployments.rules.consent import Machines
 from deployments.rules.reasons import describe_reason
 from deployments.secrets.rules.generated import is_generated_secret
 from deployments.secrets.selectors import load_usable_secrets

@@ -23,8 +23,6 @@ from deployments.app_templates.rules import FOLDER
 from deployments.chains.rules import parse_after_options
 from deployments.chains.visibility import list_visible_waits
 from deployments.compose.allowance_notes import merge_allowance_notes
-from deployments.compose.attached_file import attach_compose_file
-from deployments.consent.rules import CONSENT_NEEDED, Machines
 from deployments.consent.selectors import resolve_allowed_sites
 from deployments.consent.views import accept_posted_sites
 from deployments.costs.price_forms import ABOVE_SHOWN_PRICE, require_shown_price
@@ -32,6 +30,7 @@ from deployments.costs.views.prices import invoke_with_answers
 from deployments.ensemble.parse import EnsembleParseResult, has_schedule, parse_ensemble
 from deployments.ensemble.problems import Problem
 from deployments.ensemble.secrets import list_ensemble_secrets
+from deployments.formats.attached_compose_file import attach_compose_file
 from deployments.pages.editor import list_editor_problems
 from deployments.pages.examples import load_examples
 from deployments.pages.form.array_fields import ARRAY_NEW, ArrayFields
@@ -59,6 +58,7 @@ from deployments.pages.form.recent_bids import RecentBids
 from deployments.pages.form.repository import translate_repository
 from deployments.pages.form.summary import DeployFormOptions, DraftPlanner
 from deployments.rules import states
+from deployments.rules.consent import CONSENT_NEEDED, Machines
 from deployments.rules.overrides import Setting
 from deployments.schedules.rules import has_same_times
 from deployments.secrets.selectors import load_usable_secrets

@@ -17,6 +17,7 @@ from capabilities.services import authorize
 from capabilities.statement_columns import build_reason_columns
 from deployments.bids.rules.request import RequestedEnsemble
 from deployments.bids.services import bidding
+from deployments.bids.services.constraints import build_deployment_bid_request
 from deployments.bids.services.rounds import has_recent_broken_bid, select_sites_for_bids
 from deployments.ensemble.model import Ensemble
 from deployments.models import AcceptedSite, BidRequest, Deployment
@@ -30,7 +31,6 @@ from deployments.rules.events import EventKind, News
 from deployments.rules.reasons import ReasonLine, build_reason_line, can_waiting_help
 from deployments.selectors import build_queued_filter
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
-from deployments.volumes.homes import build_deployment_bid_request
 from node.machines.rules.hardware import UsageDocument
 from node.machines.rules.ledger import annotate_queue_gaps
 from node.machines.services.ledger import NOBODY_AHEAD, QueueAhead

@@ -15,11 +15,11 @@ from capabilities.caller import get_caller_identity
 from capabilities.rules.legacy_text import is_translated_from_compose
 from capabilities.rules.refusal import Refusal
 from deployments.allowances.views import grant_posted_allowances, list_grantable_from_source
-from deployments.compose.attached_file import attach_compose_file
 from deployments.consent.views import accept_posted_sites
 from deployments.costs.price_forms import format_shown_price, require_shown_price
 from deployments.costs.views.prices import invoke_with_answers
 from deployments.ensemble.parse import parse_ensemble
+from deployments.formats.attached_compose_file import attach_compose_file
 from deployments.models import Deployment, Version
 from deployments.pages.editor import convert_to_ensemble_text, list_editor_problems
 from deployments.pages.tabs.header import DeploymentHeader

@@ -6,12 +6,12 @@ from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass, replace
 from enum import StrEnum
 
-from deployments.allowances.rules.confinement import list_needed_allowances
 from deployments.ensemble.document import serialize_ensemble
 from deployments.ensemble.model import AllocationSpec, Ensemble
 from deployments.ensemble.secrets import list_allocation_secrets
 from deployments.ensemble.workload.build import BuildSpec
-from deployments.images.rules import BUILT
+from deployments.rules.confinement import list_needed_allowances
+from deployments.rules.images import BUILT
 from deployments.secrets.rules.registries import HUB, list_dockerfile_images, parse_image_registry
 
 # Returns the text of the Dockerfile of a build.

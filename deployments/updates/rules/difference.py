@@ -8,7 +8,7 @@ from typing import Any
 from deployments.ensemble.document import serialize_ensemble
 from deployments.ensemble.model import START_FIRST, AllocationType, Ensemble, UpdateSpec
 from deployments.ensemble.workload.build import BUILD
-from deployments.images.rules import PULLED
+from deployments.rules.images import PULLED
 from deployments.rules.versions import DesiredAllocation, build_desired_allocations
 from deployments.updates.rules.fields import Member, diff_fields
 from node.machines.rules.binding import format_port_binding

@@ -8,9 +8,9 @@ from typing import Final
 from urllib.parse import unquote_to_bytes
 
 from capabilities.rules.refusal import Refusal
+from deployments.code.rules.files import EarlierResultPaths
 from deployments.ensemble.job_defaults import RUN_FOLDER, SINGLE_JOB_NAME
 from deployments.formats.bundle import compute_chunk_digest
-from deployments.formats.code_files import EarlierResultPaths
 from deployments.formats.entries import BUNDLE_CHUNK_BYTES, format_mtime
 from dmsweb.client import answers
 from dmsweb.client.history.database import open_history

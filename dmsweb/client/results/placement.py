@@ -21,7 +21,7 @@ from operator import attrgetter
 from pathlib import Path
 from typing import NamedTuple
 
-from deployments.formats.code_files import is_code_name, is_settings_name
+from deployments.code.rules.files import is_code_name, is_settings_name
 from dmsweb.client.history.results import FOLDER as FOLDER_STAMP
 from dmsweb.client.history.results import Overlap, Producer, Result, ResultHistory
 from dmsweb.client.results import file_kinds

@@ -9,11 +9,11 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 from capabilities.rules.text import decode_text_file
 from deployments.compose.allowance_notes import merge_allowance_notes
-from deployments.compose.attached_file import attach_compose_file
 from deployments.compose.notes import Translation
 from deployments.compose.translation import find_compose_service_names
 from deployments.ensemble.problems import Problem
 from deployments.formats.answers import Doubt
+from deployments.formats.attached_compose_file import attach_compose_file
 from dmsweb.client.optional_requests import warn_on_refusal
 from dmsweb.client.session import SiteSession
 from dmsweb.client.uploads.compose import ComposeFiles, read_compose

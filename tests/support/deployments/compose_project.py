@@ -18,9 +18,9 @@ from deployments.rules.versions import build_desired_allocations
 from deployments.secrets.issued_values import issue_instance_secrets
 from deployments.secrets.services import store_secret
 from deployments.submission.submitted_file import apply_site_defaults, parse_submitted_file
+from deployments.submission.version_changes import ChangeTriggers, RevisedEnsemble, assign_revisions
 from deployments.updates.services import apply_version_change, build_version_change
 from deployments.uploads.services import get_upload_store
-from deployments.versions.changes import ChangeTriggers, RevisedEnsemble, assign_revisions
 from deployments.versions.selectors import load_version_allocations
 from node.models import Node
 from tests.support.deployments import factories

@@ -9,8 +9,8 @@ from django.db.models import F
 from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance, lock_deployment
-from deployments.engine.preview import preview_next_step
 from deployments.models import Allocation, Deployment, Update
+from deployments.plans.preview import preview_next_step
 from deployments.rules import states
 from tests.support.deployments import factories
 from tests.support.deployments.updates import change_ensemble, make_service_ensemble, run_until_settled

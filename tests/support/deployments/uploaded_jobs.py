@@ -7,9 +7,9 @@ from pathlib import Path
 from tempfile import mkdtemp
 from typing import Any
 
+from deployments.code.rules.files import EarlierResultPaths
 from deployments.engine.advance import deployment_advance
 from deployments.ensemble.workload.python import PythonEnvironment
-from deployments.formats.code_files import EarlierResultPaths
 from deployments.models import Allocation
 from deployments.uploads.services import get_upload_store
 from dmsweb.client.single_task import SingleTask, render_ensemble

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
-from deployments.placement.plan import plan_placement
+from deployments.plans.plan import plan_placement
 from deployments.submission.submitted_file import parse_submitted_file
 from node.actors.registry import REGISTRY, Call
 from node.machines.services import hardware

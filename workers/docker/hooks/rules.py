@@ -6,7 +6,7 @@ from docker.auth import resolve_repository_name
 
 from deployments.ensemble.workload.hooks import PreStartHook
 from deployments.ensemble.workload.model import Workload
-from deployments.images.rules import PinnedImage
+from deployments.rules.images import PinnedImage
 from workers.docker.rules.container import HELPER_EXECUTOR
 from workers.executors.order import ExecutionRequest
 

@@ -15,13 +15,13 @@ import tarfile
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
-from deployments.allowances.rules.confinement import list_execution_violations
 from deployments.ensemble.fields.records import to_json_value
 from deployments.ensemble.names import VARIABLE
 from deployments.ensemble.workload.files import FileSpec
 from deployments.ensemble.workload.model import Workload
 from deployments.ensemble.workload.options import NO_NETWORK
 from deployments.formats.archives import open_chunk_stream, set_entry_mtime
+from deployments.rules.confinement import list_execution_violations
 from deployments.rules.limits import compute_oom_score
 from node.machines.rules.executors import get_abilities
 from workers.docker.rules.documents import (

@@ -1,16 +1,16 @@
 """The rights of a container on its machine: the set that it begins with, and what the node's owner has allowed.
 
-`deployments.allowances.rules.rights` describes the default set and the tight one.
+`deployments.rules.container_rights` describes the default set and the tight one.
 """
 
 from collections.abc import Collection
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
-from deployments.allowances.rules.confinement import SAFE_SECURITY, USUAL_CAPABILITIES
-from deployments.allowances.rules.rights import DROPPED_CAPABILITIES
 from deployments.ensemble.workload.model import Workload
 from deployments.ensemble.workload.options import HOST
+from deployments.rules.confinement import SAFE_SECURITY, USUAL_CAPABILITIES
+from deployments.rules.container_rights import DROPPED_CAPABILITIES
 from node.allowances.rules import DEVICES, build_device_allowance, has_allowance
 from workers.docker.rules.documents import HostConfig, merge_fields
 

@@ -10,9 +10,9 @@ from typing import Final
 
 from capabilities.config.numbers import Numbers
 from capabilities.rules.variables import parse_variables
-from deployments.allowances.rules.confinement import list_execution_violations
 from deployments.ensemble.workload.model import Workload
 from deployments.formats.paths import normalize_from_root
+from deployments.rules.confinement import list_execution_violations
 from node.volumes.person_keys import split_keeper_id
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import ExecutionRequest

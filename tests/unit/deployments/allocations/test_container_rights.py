@@ -7,13 +7,13 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from deployments.allowances.rights import assign_container_rights
-from deployments.allowances.rules.rights import MAY_BE_TIGHT, ContainerRights
 from deployments.bids.rules.request import RequestedEnsemble
 from deployments.bids.rules.signed import BidTerms
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Bid, Deployment
-from deployments.placement.plan import plan_placement
+from deployments.plans.plan import plan_placement
 from deployments.remote.services.received_requests import respond_to_bid_request
+from deployments.rules.container_rights import MAY_BE_TIGHT, ContainerRights
 from deployments.selectors import list_placement_warnings
 from deployments.submission.services import list_submission_warnings
 from deployments.submission.submitted_file import parse_submitted_file

@@ -7,6 +7,7 @@ from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
 from deployments.bids.rules.signed import GpuKind
+from deployments.bids.services.constraints import build_deployment_bid_request
 from deployments.costs.services.prices import set_price_limit
 from deployments.engine.advance import deployment_advance
 from deployments.engine.freed_resources import handle_freed_remote_capacity
@@ -14,7 +15,6 @@ from deployments.models import AcceptedSite, Deployment
 from deployments.rules.pins import dump_pins
 from deployments.scripts.pins import Pins
 from deployments.versions.selectors import load_version_ensemble
-from deployments.volumes.homes import build_deployment_bid_request
 from node.models import Peer
 from tests.support.deployments import factories
 from tests.support.deployments.arrays import Batch

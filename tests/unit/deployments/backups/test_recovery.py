@@ -23,13 +23,13 @@ from deployments.engine.desired_state import start_ended_deployment
 from deployments.machines.loss import handle_node_heartbeat
 from deployments.models import Allocation, Bid, Deployment, Transfer, Update
 from deployments.moves.services import plan_move
-from deployments.placement.plan import plan_placement
+from deployments.plans.plan import plan_placement
 from deployments.quotas.services import set_quota
 from deployments.remote.rules.leases import LOST_TIMEOUT_WHILE_STARTING
 from deployments.rules import states
 from deployments.rules.states import TRANSFER_OPEN, TransferState
+from deployments.services.pause_marks import mark_asleep
 from deployments.services.stop import request_deployment_stop
-from deployments.sleep.marks import mark_asleep
 from deployments.statements.requests import StopRequested
 from deployments.transfers import progress
 from deployments.transfers.services import abort_transfer, cancel_transfer, set_transfer_state

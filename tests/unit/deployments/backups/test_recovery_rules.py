@@ -6,16 +6,16 @@ from typing import Any
 import pytest
 
 from capabilities.config.numbers import NUMBERS
-from deployments.backups.rules import (
-    build_lost_volume_name,
-    compute_recovery_retry_at,
-    describe_backup_age,
-)
 from deployments.bids.rules.request import RequestedEnsemble
 from deployments.compose.translation import translate_compose
 from deployments.ensemble.document import serialize_ensemble
 from deployments.ensemble.parse import EnsembleParseResult, parse_ensemble_document
 from deployments.ensemble.parts import extract_ensemble_part
+from deployments.rules.recovery_stages import (
+    build_lost_volume_name,
+    compute_recovery_retry_at,
+    describe_backup_age,
+)
 from deployments.rules.versions import build_desired_allocations
 from tests.support.deployments import factories
 from workers.volumes.folders import NAME

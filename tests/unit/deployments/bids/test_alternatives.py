@@ -9,7 +9,7 @@ from django.utils import timezone
 from capabilities.models import Identity
 from deployments.engine.advance import deployment_advance
 from deployments.models import Bid
-from deployments.placement.plan import plan_placement
+from deployments.plans.plan import plan_placement
 from deployments.rules import states
 from node.machines.services.hardware import record_usage_sample
 from node.models import Node, Onboarding

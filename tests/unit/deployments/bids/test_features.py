@@ -4,10 +4,10 @@ from typing import Any
 
 import pytest
 
-from deployments.allowances.rules.confinement import explain_missing_allowances
 from deployments.bids.rules.request import RequestedEnsemble, RequestedNode
 from deployments.bids.rules.signed import sign_refusal
 from deployments.models import Bid
+from deployments.rules.confinement import explain_missing_allowances
 from deployments.rules.reasons import build_reason_line
 from tests.support.deployments import factories
 from tests.support.deployments.factories import parse_or_refuse

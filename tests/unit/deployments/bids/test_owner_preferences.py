@@ -4,7 +4,7 @@ import pytest
 
 from deployments.engine.advance import deployment_advance
 from deployments.models import Bid
-from deployments.placement.plan import plan_placement
+from deployments.plans.plan import plan_placement
 from tests.support.deployments.factories import (
     make_allocation,
     make_ensemble,

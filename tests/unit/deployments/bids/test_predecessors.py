@@ -16,7 +16,7 @@ from deployments.bids.services.predecessors import build_deployment_claimant, ve
 from deployments.costs.services.prices import set_price_limit
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, AllocationSample, BidRequest, Deployment
-from deployments.placement.plan import plan_placement
+from deployments.plans.plan import plan_placement
 from deployments.queue.services import queue
 from deployments.queue.services.endings import forecast_releases
 from deployments.queue.services.holdings import load_holdings

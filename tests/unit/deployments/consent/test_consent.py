@@ -13,7 +13,6 @@ from capabilities.models import Organisation, Role, Team, TeamMembership
 from capabilities.rules.refusal import Refusal
 from capabilities.services import ensure_peer_identity
 from deployments.bids.services import rounds
-from deployments.consent.rules import OWN_ONLY_MESSAGE, Machines
 from deployments.consent.selectors import (
     list_sites_awaiting_consent,
     list_unaccepted_bidders,
@@ -34,6 +33,7 @@ from deployments.models import (
 )
 from deployments.queue.services import queue
 from deployments.rules import states
+from deployments.rules.consent import OWN_ONLY_MESSAGE, Machines
 from deployments.rules.paths import build_ensemble_path
 from deployments.secrets.behaviors import AllocationSecretsRequest, ensemble_secrets
 from deployments.secrets.rules.registries import format_login_secret_name

@@ -8,7 +8,6 @@ from django.utils import timezone
 from capabilities.models import Organisation, Role, Team, TeamMembership
 from capabilities.rules.refusal import Refusal
 from deployments.compose.translation import translate_compose
-from deployments.consent.rules import Machines
 from deployments.costs.rules.spans import to_epoch_second
 from deployments.costs.services import budgets, contracts
 from deployments.costs.services.coverage import ContractCoverage
@@ -17,8 +16,9 @@ from deployments.costs.services.prices import sum_hourly_price
 from deployments.costs.services.volumes import meter_volumes
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, BidRequest, Charge, Contract, Deployment, OwnMachinesRule
-from deployments.placement.plan import plan_placement
+from deployments.plans.plan import plan_placement
 from deployments.rules import states
+from deployments.rules.consent import Machines
 from deployments.updates.services import apply_version_change, build_version_change
 from node.models import Node, Notice, Peer, Volume
 from node.peers.rules.delivery import Unreachable

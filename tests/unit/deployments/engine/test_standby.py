@@ -12,13 +12,13 @@ from capabilities.rules.refusal import Refusal
 from deployments.costs.services.prices import sum_hourly_price
 from deployments.engine import desired_state
 from deployments.engine.advance import deployment_advance
-from deployments.engine.preview import preview_launch, preview_next_step
 from deployments.engine.sweeps import list_advanceable_deployments
 from deployments.machines.loss import handle_node_heartbeat, list_unfenced_instances
 from deployments.manifest import build_deployment_manifest
 from deployments.models import Allocation, Deployment
 from deployments.moves.services import plan_move
-from deployments.placement.plan import plan_placement
+from deployments.plans.plan import plan_placement
+from deployments.plans.preview import preview_launch, preview_next_step
 from deployments.quotas.services import set_quota
 from deployments.rules import states
 from deployments.selectors import list_placement_warnings

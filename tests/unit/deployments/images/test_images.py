@@ -11,9 +11,9 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import ensure_user_identity
 from deployments.engine.advance import deployment_advance
 from deployments.ensemble.workload.model import Workload
-from deployments.images.rules import derive_image_name
 from deployments.images.selectors import list_images_in_use, list_pending_images
 from deployments.models import Allocation
+from deployments.rules.images import derive_image_name
 from dmsweb.accounts.services import create_user
 from node.actors.invocation import invoke
 from node.images.services import ObservedImage, finish_image_pull, sync_image_rows

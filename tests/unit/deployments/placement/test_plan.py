@@ -13,9 +13,9 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import ensure_user_identity
 from deployments.engine import advance
 from deployments.engine.advance import deployment_advance
-from deployments.engine.preview import preview_launch
 from deployments.models import Allocation, Deployment
-from deployments.placement.plan import plan_placement
+from deployments.plans.plan import plan_placement
+from deployments.plans.preview import preview_launch
 from deployments.quotas.services import set_quota
 from deployments.rules import states
 from deployments.rules.reasons import ReasonLine

@@ -11,7 +11,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import ensure_user_identity
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment
-from deployments.placement.plan import plan_placement
+from deployments.plans.plan import plan_placement
 from deployments.quotas.rules import (
     KINDS,
     UNLIMITED,

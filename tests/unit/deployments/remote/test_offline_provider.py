@@ -18,8 +18,8 @@ from deployments.remote.services.goodbye import record_goodbye
 from deployments.remote.services.routing import route_to_site
 from deployments.removal import services
 from deployments.results.checkpoints import list_due_checkpoints, store_checkpoint
+from deployments.services.pause_marks import mark_asleep
 from deployments.services.stop import request_deployment_stop
-from deployments.sleep.marks import mark_asleep
 from deployments.sleep.services import wake_sleeping_deployment
 from deployments.statements.requests import StopRequested
 from deployments.volumes.site_messages import RECEIVE

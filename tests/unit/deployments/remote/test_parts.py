@@ -17,7 +17,7 @@ from deployments.bids.services.waiting import BID_OFFLINE
 from deployments.engine.advance import deployment_advance
 from deployments.manifest import build_deployment_manifest
 from deployments.models import Allocation, Bid, BidRequest, Deployment, Part
-from deployments.placement.plan import collect_preview_bids, plan_placement
+from deployments.plans.plan import collect_preview_bids, plan_placement
 from deployments.remote.messages import JobState
 from deployments.remote.services.provider_messages import receive_job_report, receive_site_bids
 from deployments.remote.services.routing import resolve_reported_host

@@ -14,7 +14,7 @@ from deployments.jobs.progress_selectors import load_job_progress
 from deployments.models import BidRequest, Part, ResultsVersion
 from deployments.moves import offline_jobs
 from deployments.moves.services import move_deployment, plan_move
-from deployments.placement.plan import plan_placement
+from deployments.plans.plan import plan_placement
 from deployments.remote.services.received_reports import record_returned_sites
 from deployments.results.checkpoints import (
     list_due_checkpoints,

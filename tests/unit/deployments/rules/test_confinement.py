@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from deployments.allowances.rules.confinement import list_ensemble_violations, list_execution_violations
+from deployments.rules.confinement import list_ensemble_violations, list_execution_violations
 from deployments.rules.host_paths import classify_host_path, exposes_engine_socket
 from node.allowances.rules import ALLOWANCES
 

@@ -9,8 +9,8 @@ from deployments.engine.advance import deployment_advance
 from deployments.remote.services.part_requests import find_due_part_message
 from deployments.remote.services.parts import list_due_parts
 from deployments.removal import services
+from deployments.services.pause_marks import mark_asleep, set_off_hours
 from deployments.services.stop import request_deployment_stop
-from deployments.sleep.marks import mark_asleep, set_off_hours
 from deployments.statements.requests import StopRequested
 from node.models import Peer
 from tests.support.deployments.fake_provider import step_parts

@@ -8,9 +8,9 @@ from django.test import Client
 from django.urls import reverse
 from django.utils import timezone
 
-from deployments.compose.attached_file import attach_compose_file
 from deployments.compose.translation import translate_compose
 from deployments.ensemble.parse import parse_ensemble
+from deployments.formats.attached_compose_file import attach_compose_file
 from deployments.models import Part, Version
 from dmsweb.accounts.models import User
 from node.models import Node, Peer, Volume

@@ -12,9 +12,9 @@ from deployments.ensemble.document import serialize_ensemble
 from deployments.ensemble.workload.model import Workload
 from deployments.models import Allocation, AllocationSecrets, Version
 from deployments.secrets.issued_values import refresh_instance_secrets
+from deployments.submission.bundle_comparer import describe_changed_files
+from deployments.submission.version_changes import ChangeTriggers, assign_revisions
 from deployments.uploads.services import get_upload_store
-from deployments.versions.changes import ChangeTriggers, assign_revisions
-from deployments.versions.files import describe_changed_files
 from deployments.versions.selectors import load_version_ensemble
 from deployments.worker_interfaces import WORKER_INTERFACES
 from tests.support.deployments.compose_project import COMPOSE, Project

@@ -14,8 +14,8 @@ from deployments.images.retention import (
     record_instance_image,
     resolve_pinned_image,
 )
-from deployments.images.rules import PinnedImage
 from deployments.models import Allocation, Secret
+from deployments.rules.images import PinnedImage
 from deployments.secrets.issued_values import issue_instance_secrets, refresh_instance_secrets
 from deployments.secrets.users import list_secret_consumers
 from deployments.uploads.services import (

@@ -9,17 +9,17 @@ from django.conf import settings
 from django.utils import timezone
 
 from capabilities.models import Identity
+from deployments.bids.services.constraints import build_deployment_bid_request
 from deployments.engine.advance import deployment_advance
 from deployments.engine.desired_state import start_ended_deployment
 from deployments.machines.loss import handle_node_heartbeat
 from deployments.models import Deployment
-from deployments.placement.plan import plan_placement
+from deployments.plans.plan import plan_placement
 from deployments.rules import states
 from deployments.rules.reasons import VOLUME_HERE
 from deployments.services.stop import request_deployment_stop
 from deployments.statements.requests import StopRequested
 from deployments.volumes.descriptions import describe_volumes
-from deployments.volumes.homes import build_deployment_bid_request
 from deployments.volumes.removal import delete_volume
 from node.models import Node, Volume
 from node.volumes.services import record_volume_mount, sync_volume_rows

@@ -9,7 +9,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.bids.rules.request import RequestedEnsemble
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Bid, Deployment
-from deployments.placement.plan import plan_placement
+from deployments.plans.plan import plan_placement
 from deployments.remote.services.received_requests import respond_to_bid_request
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.main import run

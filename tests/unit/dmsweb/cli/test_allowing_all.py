@@ -12,7 +12,7 @@ from deployments.compose.allowance_notes import merge_allowance_notes
 from deployments.compose.translation import translate_compose
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment
-from deployments.placement.plan import plan_placement
+from deployments.plans.plan import plan_placement
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.main import run
 from node.allowances.rules import (

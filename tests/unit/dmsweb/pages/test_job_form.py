@@ -14,10 +14,10 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
 from deployments.ensemble.parse import parse_ensemble
-from deployments.formats.selection.browser import Query, answer_query
 from deployments.models import Allocation, Deployment
 from deployments.pages.form import folder_selection, rules
 from deployments.pages.form.draft import start_draft
+from deployments.pages.form.folder_query import Query, answer_query
 from deployments.uploads.services import get_upload_store
 from deployments.versions.selectors import find_job_spec
 from dmsweb.client.scripts.script_run import ScriptOptions, ScriptRun

@@ -4,11 +4,11 @@ from typing import Any
 
 import pytest
 
-from deployments.allowances.rules.confinement import list_execution_violations
-from deployments.allowances.rules.rights import DROPPED_CAPABILITIES
 from deployments.bids.rules.request import RequestedEnsemble
 from deployments.compose.translation import translate_compose
 from deployments.ensemble.parse import parse_ensemble
+from deployments.rules.confinement import list_execution_violations
+from deployments.rules.container_rights import DROPPED_CAPABILITIES
 from node.allowances.rules import ALLOWANCES
 from tests.support.executors.docker_requests import AROUND, make_request
 from workers.docker.rules import container, state

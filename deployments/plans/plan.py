@@ -18,7 +18,6 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity, Team
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.allowances.rights import list_restriction_warnings, resolve_container_rights
-from deployments.allowances.rules.rights import is_affected_by_restrictions
 from deployments.backups.recovery_notices import list_recovery_warnings
 from deployments.bids.rules.request import RequestedEnsemble
 from deployments.bids.rules.signed import (
@@ -31,6 +30,7 @@ from deployments.bids.services import bidding
 from deployments.bids.services.alternatives import compute_alternatives
 from deployments.bids.services.bid_terms import Bidder, resolve_public_hosts
 from deployments.bids.services.bidding import offers
+from deployments.bids.services.constraints import build_deployment_bid_request
 from deployments.bids.services.predecessors import build_outdated_field, build_predecessor_fields
 from deployments.bids.services.rounds import (
     OWN_MACHINES,
@@ -40,7 +40,6 @@ from deployments.bids.services.rounds import (
     select_sites_for_bids,
 )
 from deployments.bids.services.waiting import BID_LATE, BID_OFFLINE, wait_for_responses
-from deployments.consent.rules import AllowedSites, Machines, Stranger, build_own_only_reason
 from deployments.consent.selectors import (
     is_confined_to_site,
     list_unaccepted_sites,
@@ -54,7 +53,6 @@ from deployments.ensemble.model import AllocationType, Ensemble, NodeSpec
 from deployments.ensemble.problems import Problem
 from deployments.ensemble.replica_expansion import apply_replica_counts
 from deployments.formats import answers
-from deployments.graph.rules.labels import LinkMeasure
 from deployments.models import Deployment
 from deployments.networks.home_routers import list_home_router_warnings
 from deployments.placement.choice import (
@@ -73,10 +71,13 @@ from deployments.placement.choice import (
 )
 from deployments.placement.edges import measure_links
 from deployments.placement.matching import BidExplanation, CostedOffer, explain_bids
-from deployments.placement.plan_documents import PlannedNeed, PlannedPlace, PlanTotals
+from deployments.plans.plan_documents import PlannedNeed, PlannedPlace, PlanTotals
 from deployments.queue.services import queue
 from deployments.quotas.services import list_quota_violations
 from deployments.remote.rules.offline import resolve_offline_limit_s
+from deployments.rules.consent import AllowedSites, Machines, Stranger, build_own_only_reason
+from deployments.rules.container_rights import is_affected_by_restrictions
+from deployments.rules.links import LinkMeasure
 from deployments.rules.machines import add_overall_reasons, can_share_network, list_split_network_warnings
 from deployments.rules.names import derive_deployment_name
 from deployments.rules.reasons import ReasonLine, build_reason_line, fill_reason_fields, sort_reasons
@@ -84,7 +85,6 @@ from deployments.secrets.services import add_registry_logins
 from deployments.services.succession import list_same_name_deployments
 from deployments.statements.groups import format_group_names
 from deployments.submission.submitted_file import SubmittedFile, apply_runtime_quota, parse_submitted_file
-from deployments.volumes.homes import build_deployment_bid_request
 from deployments.volumes.services import adopt_existing_volumes
 from node.machines.rules.hardware import UsageDocument
 from node.machines.rules.resources import sum_resource_amounts

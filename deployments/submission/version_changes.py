@@ -16,14 +16,21 @@ from capabilities.rules.legacy_text import is_translated_from_compose
 from deployments.ensemble.job_defaults import RUN_FOLDER
 from deployments.ensemble.model import AllocationSpec, Ensemble, NodeSpec
 from deployments.ensemble.secrets import list_allocation_secrets
-from deployments.images.rules import PinnedImage
 from deployments.models import Allocation, Deployment, Version
+from deployments.rules.images import PinnedImage
 from deployments.rules.references import NO_OWNERS, NameOwners
 from deployments.rules.states import Desired
 from deployments.rules.versions import IN_PLACE_FIELDS, normalize_immutable_fields
 from deployments.secrets.issued_values import list_changed_secrets
-from deployments.versions.files import BundleComparer
-from deployments.versions.legacy_form import (
+from deployments.submission.bundle_comparer import BundleComparer
+from deployments.submission.image_tags import (
+    TagResolver,
+    follows_tag,
+    has_mutable_tag,
+    keep_image_pin,
+    was_image_rebuilt,
+)
+from deployments.submission.legacy_form import (
     adds_only_conditions,
     has_legacy_form,
     keep_legacy_files,
@@ -31,13 +38,6 @@ from deployments.versions.legacy_form import (
     keep_legacy_nodes,
 )
 from deployments.versions.selectors import load_version_ensemble
-from deployments.versions.tags import (
-    TagResolver,
-    follows_tag,
-    has_mutable_tag,
-    keep_image_pin,
-    was_image_rebuilt,
-)
 
 
 class ChangeTriggers(Enum):

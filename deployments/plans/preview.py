@@ -17,7 +17,7 @@ from deployments.engine.subjects import PartFacts
 from deployments.ensemble.graph import compute_start_levels
 from deployments.messages import NextStep, PlannedAction
 from deployments.models import Deployment
-from deployments.placement.plan import TrialRound
+from deployments.plans.plan import TrialRound
 from deployments.rules.versions import build_desired_allocations
 from node.peers.selectors.names import SiteNames
 

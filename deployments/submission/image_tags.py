@@ -17,8 +17,8 @@ from deployments.ensemble.names import is_image
 from deployments.ensemble.secrets import inject_secrets, list_workload_secrets
 from deployments.ensemble.workload.build import BuildSpec
 from deployments.ensemble.workload.model import Workload
-from deployments.images.rules import ALWAYS, BUILT, ID, NEVER, OWN, PULLED, PinnedImage
 from deployments.models import Allocation
+from deployments.rules.images import ALWAYS, BUILT, ID, NEVER, OWN, PULLED, PinnedImage
 from deployments.secrets.rules.registries import HUB, find_workload_login, parse_image_registry
 from deployments.secrets.services import list_workload_registries, load_secret_values
 from deployments.worker_interfaces import WORKER_INTERFACES

@@ -7,7 +7,6 @@ from datetime import datetime
 from django.db import transaction
 
 from deployments.bids.services.predecessors import OutdatedInstances
-from deployments.consent.rules import Stranger
 from deployments.consent.selectors import resolve_deployment_sites
 from deployments.engine.bidding import build_round_request, compute_instance_change, pin_to_machines
 from deployments.engine.effects import predict_facts_after
@@ -19,12 +18,13 @@ from deployments.ensemble.model import Ensemble
 from deployments.models import Deployment
 from deployments.placement.choice import PricedBid
 from deployments.placement.neighbours import Neighbours, PlacedInstance
-from deployments.placement.plan import (
+from deployments.plans.plan import (
     choose_winning_bids,
     collect_preview_bids,
     list_sites_needing_consent,
     partition_allowed_bids,
 )
+from deployments.rules.consent import Stranger
 from deployments.rules.reasons import ReasonLine
 from deployments.rules.versions import build_desired_allocations
 from node.machines.rules.hardware import UsageDocument

@@ -13,7 +13,7 @@ from deployments.ensemble.graph import has_early_start_condition
 from deployments.ensemble.model import AllocationSpec, Ensemble, PortSpec
 from deployments.ensemble.workload.model import Workload
 from deployments.rules.versions import normalize_immutable_fields
-from deployments.versions.files import BundleComparer
+from deployments.submission.bundle_comparer import BundleComparer
 
 
 def has_legacy_form(spec: AllocationSpec) -> bool:

@@ -3,12 +3,12 @@
 from pydantic import Field
 
 from capabilities.people.services import get_visible_team
-from deployments.consent.rules import Stranger
-from deployments.engine.preview import preview_launch
 from deployments.formats.answers import Doubt, NamedVolume, Reason
 from deployments.messages import CONSENT_HELP, NewDeploymentRequest, PlannedAction
-from deployments.placement.plan import plan_placement
-from deployments.placement.plan_documents import PlannedNeed, PlannedPlace, PlanTotals
+from deployments.plans.plan import plan_placement
+from deployments.plans.plan_documents import PlannedNeed, PlannedPlace, PlanTotals
+from deployments.plans.preview import preview_launch
+from deployments.rules.consent import Stranger
 from deployments.secrets.services import require_secrets
 from deployments.updates.replacement import resolve_new_deployment
 from deployments.volumes.descriptions import describe_volumes

@@ -1,1 +1,0 @@
-"""Which options need an allowance, and the two sets of rights."""

@@ -1,0 +1,1 @@
+"""`plan`: where an ensemble would run, and what would refuse it. Nothing is stored."""
