@@ -14,7 +14,7 @@ from typing import Any
 
 from bench.result import Result
 from capabilities.config.garbage_collection import pause_gc_while_loading
-from dmsweb.testbed.rules.plan import SEALED_PREFIX
+from dmsweb.testbed.rules import SEALED_PREFIX
 
 FOLDER = Path(__file__).resolve().parent
 

@@ -9,8 +9,7 @@ from pathlib import Path
 
 from bench.site import BenchSite
 from dmsweb.testbed import bed, site
-from dmsweb.testbed.rules.links import LinkConditions, list_all_pairs
-from dmsweb.testbed.rules.plan import MachineLayout, parse_homes
+from dmsweb.testbed.rules import LinkConditions, MachineLayout, list_all_pairs, parse_homes
 from dmsweb.testbed.shell import build_netns_prefix, run_program
 from dmsweb.testbed.state import BedState
 from tests.support.namespaces import Namespace

@@ -31,7 +31,7 @@ from workers.p2p.control import HostControlClient
 from workers.p2p.loop import main
 from workers.p2p.loop.host import build_host, silence_library_logs
 from workers.p2p.loop.outside import SiteResponse, WantedPeer
-from workers.p2p.rules.settings import HostSettings, list_announced_addresses
+from workers.p2p.rules import HostSettings, list_announced_addresses
 
 TOPIC = "/nunet/hello"
 AT_ONCE = 8

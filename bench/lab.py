@@ -1,6 +1,6 @@
 """`lab`: a month of a lab with 30 people, six teams and 12 machines, in simulated time, with the queue's own rules.
 
-The order (`deployments.queue.rules.fairness`) and the backfill rule are the product's. People are modelled:
+The order (`deployments.queue.rules`) and the backfill rule are the product's. People are modelled:
 each sends a burst of jobs, waits for its end, and sends the next one some hours later. `max_runtime` is up to twice the
 real time.
 
@@ -17,18 +17,16 @@ from collections import Counter
 from dataclasses import dataclass
 
 from bench.result import Result
-from deployments.queue.rules.backfill import (
+from deployments.queue.rules import (
+    HOUR_S,
     CapacityForecast,
     ExpectedRelease,
-    QueuedDemand,
-    schedule_queue,
-)
-from deployments.queue.rules.fairness import (
-    HOUR_S,
     FairShareGroup,
     FairShareRequest,
+    QueuedDemand,
     decay_usage,
     order_by_fair_share,
+    schedule_queue,
 )
 from deployments.rules.demand import Demand, FreeCapacity
 from node.machines.rules.ledger import UNKNOWN_HEADROOM, build_ledger_view

@@ -4,7 +4,7 @@ from django.conf import settings
 from django.db import models
 from django.utils import timezone
 
-from capabilities.anchor.rules.agreements import AnchorScope
+from capabilities.anchor.rules.anchors import AnchorScope
 from capabilities.audit.recorder import Recorded
 from capabilities.choice_field import OpenChoiceField
 from capabilities.people.models import (

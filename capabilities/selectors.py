@@ -8,8 +8,7 @@ from django.db import connection
 from django.db.models import Q, QuerySet
 from django.utils import timezone
 
-from capabilities.anchor.rules.agreements import Agreements, AnchorScope
-from capabilities.anchor.rules.anchors import Anchors
+from capabilities.anchor.rules.anchors import Agreements, Anchors, AnchorScope
 from capabilities.anchor.rules.context import CapabilityContext
 from capabilities.models import Anchor, AuditEntry, Identity, Token
 from capabilities.rules.product import DMS

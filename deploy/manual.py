@@ -14,15 +14,15 @@ from mkdocs.structure.pages import Page
 
 ROOT = Path(__file__).resolve().parents[1]
 sys.path.insert(0, str(ROOT))
-from dmsweb.manual.contents import (  # noqa: E402 - found only now
+from dmsweb.manual.pages import (  # noqa: E402 - found only now
     CHANGELOG_PAGE,
     CONTENTS,
+    format_heading_anchor,  # noqa: E402
     load_chapters,
     read_page,
     read_root_page,
     redirect_changelog_links,
 )
-from dmsweb.manual.pages import format_heading_anchor  # noqa: E402
 
 CODE_OR_ESCAPE = re.compile(r"`[^`\n]+`|\\([<$])")
 

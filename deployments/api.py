@@ -20,14 +20,13 @@ from capabilities.caller import detect_request_source, get_caller_identity
 from capabilities.rules.refusal import Refusal
 from deployments.addresses.selectors import Publication, group_publications
 from deployments.chains.rest import PredecessorNamesMixin
-from deployments.comparisons.namesakes import describe_namesakes
+from deployments.comparisons.selectors import describe_namesakes
 from deployments.costs.services.prices import sum_hourly_price
 from deployments.exec.services import EXEC
 from deployments.formats.answers import Doubt, GivenPort, PublicPort, Reason
 from deployments.formats.manifest import Manifest
-from deployments.jobs.periods import load_job_periods
-from deployments.jobs.periods_api import JobPeriodsSerializer
-from deployments.jobs.progress_selectors import JobProgress, Progress, load_job_progress
+from deployments.jobs.api import JobPeriodsSerializer
+from deployments.jobs.selectors import JobProgress, Progress, load_job_periods, load_job_progress
 from deployments.manifest import build_deployment_manifest
 from deployments.messages import PUBLIC_HELP
 from deployments.models import LIST_DEFERRED_FIELDS, Allocation, Deployment, DeploymentEvent
@@ -52,16 +51,15 @@ from deployments.selectors import (
 )
 from deployments.services.succession import find_succession_status
 from deployments.services.unconfirmed_ends import list_unreached_hosts
-from deployments.sharing.values import format_visible_command, get_visible_ensemble, get_visible_source
+from deployments.sharing.checks import format_visible_command, get_visible_ensemble, get_visible_source
 from deployments.updates.api import UpdateSerializer
 from deployments.updates.selectors import UPDATE, find_active_update
 from node.machines.api import AllocationId
 from node.machines.rules.gpus import GpuDocument
 from node.pages.lists import ExportMixin, build_paginated_response, paginated_action
 from node.pages.rest_actions import BehaviorAction, BehaviorViewSet, RequestFields
-from node.pages.rest_fields import NAME_LOOKUP, STATE_HELP
+from node.pages.rest_fields import NAME_LOOKUP, STATE_HELP, schema_from_return_type
 from node.pages.rules.states import get_state_label
-from node.pages.shapes import schema_from_return_type
 from node.peers.selectors.names import SiteNames
 from node.profile.rules.money import TotalDocument
 

@@ -14,7 +14,7 @@ class DeploymentsConfig(AppConfig):
         """Register everything that this package adds to lower packages."""
         from capabilities.rules.statements import register_statements
         from deployments.consent.services import accept_site
-        from deployments.engine.freed_resources import on_resources_freed
+        from deployments.engine.advance import on_resources_freed
         from deployments.monitoring import tracing
         from deployments.monitoring.prometheus import collect_deployment_metrics
         from deployments.needs.commands import register_watches

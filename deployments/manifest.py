@@ -22,7 +22,7 @@ from deployments.models.allocation import SERVING_OR_SPARE
 from deployments.networks.manifest import AllocationAddress, build_deployment_subnet
 from deployments.remote.services.parts import map_local_node_hosts
 from deployments.rules.states import AllocationStatus
-from deployments.sharing.values import may_read_values
+from deployments.sharing.checks import may_read_values
 from node.actors.rules.handle import Handle, HandleDocument
 from node.models import Node
 

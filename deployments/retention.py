@@ -11,10 +11,10 @@ from capabilities.retention import (
     MaxCountRule,
     RetentionRule,
 )
-from deployments.addresses.tokens import prune_service_tokens
+from deployments.addresses.services import prune_service_tokens
 from deployments.addresses.visits import prune_visits
-from deployments.allocations.services.retention import prune_replaced_instances
-from deployments.allocations.services.samples import prune_allocation_samples
+from deployments.allocations.services.lifecycle import prune_replaced_instances
+from deployments.allocations.services.usage import prune_allocation_samples
 from deployments.arrays.services import prune_old_arrays
 from deployments.costs.services.charges import prune_charges
 from deployments.exec.services import prune_exec_sessions

@@ -7,17 +7,17 @@ from deployments.allocations import views as allocation_views
 from deployments.app_templates.views import template_add
 from deployments.arrays.pages.views import ROUTES as OF_ARRAYS
 from deployments.comparisons.views import best_tasks_card, code_difference_page, comparison_page
-from deployments.hooks import form_views as hook
+from deployments.hooks import views as hook
 from deployments.metrics.views import metrics_card
 from deployments.moves.views import deployment_move
 from deployments.networks import views as network
 from deployments.pages.actions.views import ROUTES as SELECTION_ROUTES
-from deployments.pages.form import gallery
 from deployments.pages.form import views as form_views
+from deployments.pages.form import views as gallery
 from deployments.pages.form.folder_selection import select_folder_files
 from deployments.pages.tabs import views as tabs
 from deployments.pages.tabs.addresses import make_id_route, make_name_route
-from deployments.results import card_views as results_views
+from deployments.results import views as results_views
 from deployments.updates.pages import views as update_views
 
 # The pages of one deployment: the end of the address, the view, and the name of the route.

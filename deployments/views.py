@@ -9,18 +9,18 @@ from django.views.decorators.http import require_POST, require_safe
 from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
 from deployments.allowances.views import grant_posted_allowances
-from deployments.comparisons.namesakes import describe_namesake_rows
+from deployments.comparisons.selectors import describe_namesake_rows
 from deployments.consent.views import accept_posted_sites, ask_again_if_repriced
 from deployments.costs.views.prices import invoke_with_answers
 from deployments.models import Deployment
-from deployments.pages.actions.rows import build_row_actions
+from deployments.pages.actions.selection import build_row_actions
 from deployments.pages.listing import COLUMNS, get_origin_choices, load_deployment_listing, load_row_progress
-from deployments.results.empty_starts import list_jobs_starting_empty
+from deployments.results.checkpoints import list_jobs_starting_empty
 from deployments.rules.consent import CONSENT_NEEDED
-from deployments.schedules.list_views import list_schedule_lines
+from deployments.schedules.views import list_schedule_lines
 from deployments.selectors import visible_to
 from node.actors import invocation
-from node.actors.rules.impact import DELETES_DATA
+from node.actors.rules.headers import DELETES_DATA
 from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
 from node.profile.rules.money import ABOVE_LIMIT
 

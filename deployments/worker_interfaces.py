@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from deployments.results.reader import ResultsReader
     from deployments.uploads.messages import SnapshotResponse
     from node.backups.models import Snapshot
-    from node.backups.rules.snapshots import SnapshotFile
+    from node.backups.rules import SnapshotFile
 
 
 @dataclass(frozen=True, slots=True)

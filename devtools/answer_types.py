@@ -8,7 +8,7 @@ from django.conf import settings
 from pydantic.json_schema import JsonSchemaValue
 
 from dmsweb.pages.api_reference import DOCUMENT
-from node.actors.rules import impact
+from node.actors.rules import headers
 
 STUB: Final = settings.BASE_DIR / "dmsweb" / "client" / "answers.pyi"
 PREFIX: Final = "/api/v1"
@@ -101,7 +101,7 @@ class _Types:
             members = ", ".join(
                 f'"{member}": {self._member(schema, member)}'
                 for member in schema["properties"]
-                if member != impact.FIELD  # the session prints these warnings, so no command reads them
+                if member != headers.FIELD  # the session prints these warnings, so no command reads them
             )
             self.lines[name] = f'{name} = TypedDict("{name}", {{{members}}})'
         return name

@@ -16,13 +16,17 @@ from channels.auth import AuthMiddlewareStack  # noqa: E402
 from channels.routing import ProtocolTypeRouter, URLRouter  # noqa: E402
 
 from capabilities.config.numbers import NUMBERS  # noqa: E402
-from deployments.hooks.calls import is_hook_secret  # noqa: E402
+from deployments.hooks.services import is_hook_secret  # noqa: E402
 from dmsweb.accounts.password import middleware  # noqa: E402
 from dmsweb.accounts.password.gate import PasswordGate  # noqa: E402
 from dmsweb.addresses.middleware import ServiceProxyMiddleware  # noqa: E402
-from dmsweb.api.bandwidth import BandwidthProbeMiddleware  # noqa: E402
-from dmsweb.api.limits import BodyLength, BodyLimit, Scope  # noqa: E402
-from dmsweb.api.request_head import RequestHead  # noqa: E402
+from dmsweb.api.actor import BandwidthProbeMiddleware  # noqa: E402
+from dmsweb.api.limits import (  # noqa: E402
+    BodyLength,
+    BodyLimit,
+    RequestHead,  # noqa: E402
+    Scope,
+)
 from dmsweb.api.streams import StreamDisconnectMiddleware  # noqa: E402
 from dmsweb.api.uploads import UploadMiddleware  # noqa: E402
 from dmsweb.login_binding import LoginBindingMiddleware  # noqa: E402

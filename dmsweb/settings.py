@@ -13,7 +13,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.hosts import derive_dashboard_host
 from capabilities.rules.product import INSTALLED, ROOT
 from capabilities.rules.version import get_release_version
-from dmsweb.accounts.rules.groups import parse_group_rules
+from dmsweb.accounts.rules.claims import parse_group_rules
 from dmsweb.database.address import DatabaseAddress, format_libpq_servers
 from dmsweb.database.record import build_client_name_option, require_no_postgresql_record
 from dmsweb.env import env_bool, env_int, env_list, env_text, is_tls_self_signed

@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol, TypedDict, runtime_checkable
 
-from node.backups.rules.location import RepositoryLocation
+from node.backups.rules import RepositoryLocation
 from node.machines.rules.hardware import HardwareDocument, UsageDocument
 from node.peers.rules.endpoint import EndpointStatus
 from node.peers.rules.multiaddr import get_transport_name

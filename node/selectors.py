@@ -14,7 +14,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.snapshot import read_in_groups
 from capabilities.services import authorize, can_see_all_deployments, get_scoped_deployment_id
-from node.hosts.rules.lease import get_own_leader_term
+from node.hosts.rules import get_own_leader_term
 from node.machines.rules.gpus import Gpu
 from node.machines.rules.hardware import HardwareFacts
 from node.machines.rules.resources import Resources

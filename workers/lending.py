@@ -6,7 +6,7 @@ from capabilities.models import Identity
 from deployments.allocations.services.kept_containers import list_startable_deployments
 from deployments.models import Deployment
 from deployments.results.retention import list_versions_to_keep
-from node.machines.services.guest_outputs import delete_guest_output_rows, record_guest_output
+from node.machines.services.disk_usage import delete_guest_output_rows, record_guest_output
 from node.models import GuestOutput, Node
 from workers.logs.storage import get_logs_root
 from workers.volumes.folders import measure_folder_bytes

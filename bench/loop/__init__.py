@@ -53,7 +53,7 @@ from bench.result import Result
 from bench.transfer import HOME_RATE_MBIT, HOME_ROUND_TRIP_MS
 from bench.turns import take_turns
 from bench.work import _sshd
-from dmsweb.testbed.rules.plan import INTERNET
+from dmsweb.testbed.rules import INTERNET
 from dmsweb.testbed.site import kill_machine
 from tests.support.apps.installed import TORCH, Wheels
 from tests.support.namespaces import Namespace

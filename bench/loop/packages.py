@@ -10,7 +10,7 @@ from pathlib import Path
 import docker
 
 from bench.homes import HomeSite
-from dmsweb.testbed.rules.plan import INTERNET
+from dmsweb.testbed.rules import INTERNET
 from tests.support import package_server
 from tests.support.namespaces import Namespace
 from tests.support.programs import PATIENCE_S

@@ -22,8 +22,7 @@ from django.db import transaction
 
 from capabilities import selectors
 from capabilities.anchor.cleanup import prune_anchors
-from capabilities.anchor.rules.agreements import AnchorScope
-from capabilities.anchor.rules.anchors import Anchors, parse_context
+from capabilities.anchor.rules.anchors import Anchors, AnchorScope, parse_context
 from capabilities.anchor.rules.context import KNOWN_CHAINS, CapabilityContext
 from capabilities.config.numbers import NUMBERS
 from capabilities.key import custody

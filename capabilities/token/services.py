@@ -10,7 +10,7 @@ from django.utils import timezone
 
 from capabilities import services
 from capabilities.anchor.contexts import add_anchors, load_context, require_unattended_signer
-from capabilities.anchor.rules.agreements import AnchorScope
+from capabilities.anchor.rules.anchors import AnchorScope
 from capabilities.anchor.rules.context import CapabilityContext
 from capabilities.key.rules.keys import Signer
 from capabilities.models import Anchor, Identity, Token

@@ -1,15 +1,19 @@
-"""Finds the instances to which the name of a service leads at the moment: its copies that are ready."""
+"""Finds the instances to which the name of a service leads: its replicas that are ready and not cordoned.
+
+If the cache forgets them, they get requests again, and the service only shrinks later.
+"""
 
 import secrets
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta
 
+from django.core.cache import cache
 from django.db.models import Exists, OuterRef, Q
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.addresses.cordons import read_cordons
 from deployments.ensemble.replica_expansion import group_by_service
 from deployments.machines.selectors import (
     build_offline_refusal,
@@ -203,3 +207,19 @@ def resolve_route_target(deployment: Deployment, name: str) -> tuple[Allocation,
             return allocation, service
     allocation = get_allocation_by_name(deployment, name)
     return allocation, allocation.name
+
+
+def read_cordons(deployment: Deployment, service: str) -> dict[str, float]:
+    """Return the names of a service's cordoned replicas, each with the time since which it is."""
+    if not deployment.copies or deployment.update_id:
+        return {}
+    return dict(cache.get(_build_key(deployment, service), {}))
+
+
+def write_cordons(deployment: Deployment, service: str, cordons: Mapping[str, float]) -> None:
+    """Replace a service's cordons. They expire unless the autoscaler renews them."""
+    cache.set(_build_key(deployment, service), dict(cordons), 60 + 4 * NUMBERS.demand_look_s)
+
+
+def _build_key(deployment: Deployment, service: str) -> str:
+    return f"cordons:{deployment.version_id}:{service}"

@@ -16,7 +16,7 @@ from django.db.models import F, Max, Sum
 from django.db.models.functions import Greatest
 
 from capabilities.models import Identity
-from deployments.addresses.tokens import list_visible_service_tokens
+from deployments.addresses.services import list_visible_service_tokens
 from deployments.models import Deployment, TrafficHour
 from deployments.rules.hours import truncate_to_hour
 

@@ -23,8 +23,8 @@ from deployments.browse.api import FILES_ACTIONS, FilesMixin
 from deployments.browse.services import FileBrowser
 from deployments.exec.services import EXEC
 from deployments.formats.answers import GivenPort
-from deployments.jobs.use import load_job_use
-from deployments.jobs.use_serializers import JobUseSerializer
+from deployments.jobs.api import JobUseSerializer
+from deployments.jobs.selectors import load_job_use
 from deployments.logs.responses import build_log_response
 from deployments.logs.rules import frames
 from deployments.logs.rules.query import STREAMS
@@ -40,15 +40,17 @@ from deployments.models import (
 from deployments.models.allocation import SERVING_OR_SPARE
 from deployments.results.api import (
     FILE_PARAMETER,
+    INCREMENTAL_RESULTS_ACTIONS,
+    NEWEST_RESULTS_ACTIONS,
     RESULTS_PARAMETERS,
     RESULTS_RESPONSES,
+    IncrementalResultsMixin,
+    NewestResultsMixin,
     ResultsCopyFacts,
     describe_results_copy,
     send_results,
 )
-from deployments.results.incremental_api import INCREMENTAL_RESULTS_ACTIONS, IncrementalResultsMixin
 from deployments.results.job_results import JobResults
-from deployments.results.summary_api import NEWEST_RESULTS_ACTIONS, NewestResultsMixin
 from deployments.results.views import build_copy_response
 from deployments.rules.pins import PinsDocument
 from deployments.selectors import (
@@ -59,7 +61,7 @@ from deployments.selectors import (
     tombstones_visible_to,
 )
 from node.actors.rules.shapes import build_annotation_schema
-from node.machines.services.kept_containers import build_kept_size_expression
+from node.machines.services.disk_usage import build_kept_size_expression
 from node.models import DOCUMENTS as NODE_DOCUMENTS
 from node.pages.lists import build_paginated_response, paginated_action
 from node.pages.rest_actions import BehaviorAction, BehaviorViewSet, RequestFields

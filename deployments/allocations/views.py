@@ -1,18 +1,19 @@
-"""Views of the resource use of a deployment's allocations: the table of current figures and the data of the charts."""
+"""Views of the resource use of allocations, and the lookup of the allocation that a URL names."""
 
 from typing import Any
 
 from django.contrib.auth.decorators import login_required
-from django.http import HttpRequest, HttpResponse, JsonResponse
+from django.http import Http404, HttpRequest, HttpResponse, JsonResponse
 from django.shortcuts import get_object_or_404, render
 from django.utils import timezone
 from django.views.decorators.http import require_safe
 
 from capabilities.caller import get_caller_identity
+from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.allocations.selectors import load_current_usage
 from deployments.models import Allocation, Deployment
-from deployments.selectors import visible_to
+from deployments.selectors import get_allocation_by_name, visible_to
 from node.machines.selectors import WINDOWS
 from node.pages.requests import invoke_as_user, require_page_capabilities
 
@@ -54,3 +55,12 @@ def deployment_series(request: HttpRequest, pk: str) -> JsonResponse:
         return JsonResponse(invoke_as_user(request, STATS, payload))
     except Refusal as refusal:
         return JsonResponse(refusal.to_problem(), status=refusal.status)
+
+
+def get_allocation_or_404(identity: Identity, deployment_id: str, name: str) -> Allocation:
+    """Return an allocation of a deployment that the identity may see."""
+    deployment = get_object_or_404(visible_to(identity), pk=deployment_id)
+    try:
+        return get_allocation_by_name(deployment, name)
+    except Refusal as refusal:
+        raise Http404(refusal.detail) from refusal

@@ -1,4 +1,4 @@
-"""The compose files from a repository, with their logos and an index, so that no list reads them all."""
+"""The compose files from a repository, with their logos, their categories and an index for lists."""
 
 import hashlib
 import posixpath
@@ -11,7 +11,6 @@ from typing import Final
 from pydantic import TypeAdapter
 
 from capabilities.rules.text import UndecodableTextError, decode_text_file
-from deployments.app_templates.categories import OTHER, find_category
 from deployments.app_templates.compose.form import build_compose_template
 from deployments.app_templates.compose.header import TemplateHeader, parse_template_header, strip_unprintable
 from deployments.app_templates.compose.renderer import TemplateAssessment, assess_template
@@ -32,6 +31,25 @@ LOGO_TYPES: Final = {
 }
 # Returns a file of the repository; None if there is none, or it is too large.
 Reader = Callable[[str], bytes | None]
+
+OTHER: Final = "other"
+_ALIASES: Final = {
+    "ai": "llm mcp ml machine-learning",
+    "analytics": "statistics dashboards",
+    "automation": "workflow workflows iot",
+    "business": "finance helpdesk crm erp ecommerce",
+    "communication": "messaging chat email mail social forum",
+    "data and storage": "data database databases search storage backup files",
+    "development": "api backend ci devtools developer-tools git",
+    "media and games": "media games music photos video rss",
+    "monitoring": "observability logging",
+    "network and security": "network networking proxy vpn dns auth security",
+    "productivity": "family health notes office writing",
+    "websites": "cms blog documentation wiki",
+}
+_CATEGORY_BY_GROUP: Final = {
+    group: category for category, aliases in _ALIASES.items() for group in (category, *aliases.split())
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -158,3 +176,8 @@ def _write_logo(folder: Path, head: TemplateHeader, beside: str, read: Reader) -
             file.write_bytes(picture)
             return file.name
     return ""
+
+
+def find_category(group: str) -> str | None:
+    """Return the category for the group that a template declares."""
+    return _CATEGORY_BY_GROUP.get(group)

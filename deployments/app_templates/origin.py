@@ -1,9 +1,10 @@
-"""The first line of an ensemble that a compose template has yielded. A later version takes its values from there.
+"""Records the template and values that an ensemble came from, and finds what filling it in again changes.
 
 The line is signed for its person. A colleague who may change the text could otherwise name a secret in it, which the
 owner's next update would hand to the containers.
 """
 
+from collections import Counter
 from collections.abc import Collection, Mapping
 from dataclasses import asdict, dataclass
 from typing import Final
@@ -55,3 +56,19 @@ def find_template_origin(did: str, text: str) -> TemplateOrigin | None:
 
 def _make_signer(did: str) -> Signer:
     return Signer(salt=f"dms.template.{did}")
+
+
+def list_unasked_changes(deployed: str, refreshed: str, updated: str) -> list[str]:
+    """Return the lines that an update removes or adds by itself, marked as in a diff.
+
+    `refreshed` is today's template with the earlier values, and `updated` also has the new values. So the result has
+    manual edits, new defaults and other changes of the template.
+    """
+    before, unasked, after = map(_count_lines, (deployed, refreshed, updated))
+    removed, added = before - (unasked | after), (unasked & after) - before
+    return [*(f"- {line}" for line in removed), *(f"+ {line}" for line in added)]
+
+
+def _count_lines(text: str) -> Counter[str]:
+    """Count the lines, without the first comment, which names the catalogue's commit."""
+    return Counter(filter(None, map(str.strip, text.splitlines()[1:])))

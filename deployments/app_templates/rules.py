@@ -22,13 +22,12 @@ from deployments.app_templates.compose.header import TemplateHeader
 from deployments.ensemble.limits import split_shell_command
 from deployments.ensemble.text.command import ShellOperatorError, split_plain_command
 from deployments.ensemble.text.editing import dump_yaml_safe_json
-from deployments.ensemble.text.gpu_shorthand import COUNT_MAX, EXAMPLES, format_gpus, parse_gpus
 from deployments.ensemble.text.placeholders import (
     escape_placeholders,
     protect_secret_references,
     unescape_placeholders,
 )
-from deployments.ensemble.text.shorthand import ShorthandError
+from deployments.ensemble.text.shorthand import COUNT_MAX, EXAMPLES, ShorthandError, format_gpus, parse_gpus
 from deployments.formats.entries import is_digest
 
 MARK: Final = re.compile(r"\{\{ ?(\w+) ?\}\}")

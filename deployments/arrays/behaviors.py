@@ -29,8 +29,8 @@ from deployments.ensemble.fields.allocations import AllocationSpec
 from deployments.models import Allocation, Array, ArrayTask
 from deployments.rules.consent import Machines
 from deployments.rules.states import ArrayState, TaskState
+from deployments.sharing.checks import may_read_array_values
 from deployments.sharing.teams import require_permitted_team
-from deployments.sharing.values import may_read_array_values
 from deployments.submission import gate
 from deployments.submission.compose_file import parse_ensemble_or_compose
 from deployments.submission.submitted_file import SubmittedFile, apply_max_runtime, parse_submitted_file

@@ -1,4 +1,4 @@
-"""Turns the tasks of an array into deployments, a few at a time, and ends the array.
+"""Turns the tasks of an array into deployments, a few at a time, records their outcomes, and ends the array.
 
 A task becomes a deployment in the transaction that marks it as queued, under the lock of its array. So a try is made
 once, whichever process is killed, and a repeated call is harmless.
@@ -6,7 +6,8 @@ once, whichever process is killed, and a repeated call is harmless.
 
 import json
 import time
-from collections.abc import Sequence
+from collections import defaultdict
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final
@@ -16,6 +17,7 @@ from django.db.models import F, Q, QuerySet
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.paging import prefix_related_fields
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.snapshot import cache_reads
 from capabilities.rules.statements import PlainText, Statement
@@ -23,41 +25,65 @@ from capabilities.statement_columns import build_reason_columns
 from deployments.arrays.rules.grid import ParameterGrid
 from deployments.arrays.rules.progress import format_task_counts
 from deployments.arrays.rules.tasks import build_task_ensemble, format_task_name
-from deployments.arrays.rules.tries import count_free_task_slots
+from deployments.arrays.rules.tries import (
+    TaskTry,
+    TryVerdict,
+    compute_retry_pause_s,
+    count_free_task_slots,
+    derive_task_state,
+)
 from deployments.arrays.services import (
     WATCH_STEP,
     broadcast_array_change,
     lock_array,
     recount_array_tasks,
 )
-from deployments.arrays.statements import ArrayStalled
-from deployments.arrays.task_states import PendingOutputCheck, sync_task_states
+from deployments.arrays.statements import ArrayStalled, TaskMachineLost
 from deployments.costs.services.prices import find_price_limit
 from deployments.ensemble.document import serialize_ensemble
 from deployments.ensemble.model import Ensemble
-from deployments.models import Allocation, Array, ArrayTask, Deployment
+from deployments.models import RELATED_DEFERRED_FIELDS, Allocation, Array, ArrayTask, Deployment, Part
+from deployments.removal.services import delete_ended_deployments
 from deployments.results.checkpoints import list_continuable_versions
 from deployments.rules import states
 from deployments.rules.consent import Machines
 from deployments.rules.events import RECHECK_S
 from deployments.rules.references import NameOwners
-from deployments.rules.states import ArrayState, TaskState
+from deployments.rules.states import TASK_IN_PROGRESS, ArrayState, TaskState
 from deployments.selectors import NEVER_RAN
-from deployments.services.stop import ADVANCE_TASK
+from deployments.services.stop import ADVANCE_TASK, request_deployment_stop
 from deployments.sharing.teams import require_owner_permission
+from deployments.statements.requests import TryWrittenOff
 from deployments.submission import gate
 from deployments.submission.services import submit_deployment
 from deployments.submission.submitted_file import SubmittedFile, parse_submitted_file
 from deployments.volumes.descriptions import list_existing_volume_names
 from deployments.volumes.homes import list_mounted_volume_names
-from node.models import Node
-from node.notices.rules.kinds import Kind
+from node.models import DOCUMENTS as NODE_DOCUMENTS
+from node.models import Node, Peer
+from node.notices.rules import Kind
 from node.notices.services import notify_person
 from node.wake import enqueue_on_commit
+from node.workers.selectors import find_silence_start
 
 NEW: Final = "/dms/node/deployment/new"
 # With SQLite a transaction blocks all writers, and large ensembles are slow to submit.
 BATCH_MAX_S: Final = 0.5
+
+# Says whether the log or the results of an ended allocation are still on their way to this node.
+PendingOutputCheck = Callable[[Allocation], bool]
+REASON_MAX = 1_000
+# The fields of a task that `_apply_verdict` may change, besides its reason.
+VERDICT_FIELDS = (
+    "state",
+    "deployment_id",
+    "tries",
+    "failures",
+    "losses",
+    "next_at",
+    "exit_code",
+    "ended_at",
+)
 
 
 def advance_array(key: str, has_pending_output: PendingOutputCheck, now: datetime) -> None:
@@ -292,3 +318,139 @@ def _record_hold_reason(key: str, reason: Statement) -> None:
     if array is not None and not (array.ended or array.stopping) and array.reason_statement != reason:
         Array.objects.filter(pk=key).update(**build_reason_columns(reason))
         broadcast_array_change(array)
+
+
+def sync_task_states(
+    array: Array, has_pending_output: PendingOutputCheck, now: datetime
+) -> tuple[list[ArrayTask], bool]:
+    """Update the tasks of a locked array. Return those that are still under way, and whether any has changed."""
+    rows = array.tasks.filter(state__in=TASK_IN_PROGRESS).select_related("deployment")
+    tasks = list(
+        rows.defer("line", *prefix_related_fields("deployment", (*RELATED_DEFERRED_FIELDS, "metadata")))
+    )
+    placed = _load_ended_or_lost_instances([task.deployment for task in tasks if task.deployment], now)
+    keys_by_change = defaultdict[frozenset[tuple[str, object]], list[int]](list)
+    keys_by_reason = defaultdict[Statement | None, list[int]](list)
+    for task in tasks:
+        if task.deployment is None:
+            task_try, instances = TaskTry(status=states.COMPLETED), []
+        else:
+            instances = placed[task.deployment.pk]
+            task_try = _build_try(task.deployment, instances, has_pending_output, now)
+        before, reason_before = _read_verdict_fields(task), task.reason_statement
+        _apply_verdict(array, task, task_try, instances, now)
+        if change := _read_verdict_fields(task) - before:
+            keys_by_change[change].append(task.pk)
+        if task.reason_statement != reason_before:
+            keys_by_reason[task.reason_statement].append(task.pk)
+    for change, keys in keys_by_change.items():
+        ArrayTask.objects.filter(pk__in=keys).update(**dict(change))
+    for reason, keys in keys_by_reason.items():
+        ArrayTask.objects.filter(pk__in=keys).update(**build_reason_columns(reason))
+    return [task for task in tasks if task.state in TASK_IN_PROGRESS], bool(keys_by_change)
+
+
+def _read_verdict_fields(task: ArrayTask) -> frozenset[tuple[str, object]]:
+    return frozenset((name, getattr(task, name)) for name in VERDICT_FIELDS)
+
+
+def _load_ended_or_lost_instances(
+    tries: Sequence[Deployment], now: datetime
+) -> defaultdict[str, list[Allocation]]:
+    """Return the allocations of the tries that have ended, and of the others those that run on a lost machine."""
+    by_deployment = defaultdict[str, list[Allocation]](list)
+    rows = Allocation.objects.filter(current=True).select_related("node", "deployment")
+    rows = rows.defer(
+        *prefix_related_fields("node", NODE_DOCUMENTS),
+        *prefix_related_fields("deployment", RELATED_DEFERRED_FIELDS),
+    )
+    ended = [row.pk for row in tries if row.status in states.TERMINAL]
+    for row in rows.filter(deployment__in=ended):
+        by_deployment[row.deployment_id].append(row)
+    # The engine places a launch again by itself.
+    running = [row.pk for row in tries if row.launched and not row.stopping]
+    live = rows.exclude(status__in=states.ALLOCATION_TERMINAL)
+    # After this site was down, all parts count as lost until their sites have been asked. So it waits once more.
+    parts = Part.objects.filter(deployment__in=running, lost_at__lt=_compute_lost_cutoff(now))
+    lost = [
+        live.filter(deployment=key, node__site=site) for key, site in parts.values_list("deployment", "site")
+    ]
+    if running and (
+        nodes := list(Node.objects.filter(lost_at__lt=_compute_lost_cutoff(now)).values_list("pk", flat=True))
+    ):
+        lost.append(live.filter(deployment__in=running, node__in=nodes))
+    for row in (row for queryset in lost for row in queryset):
+        by_deployment[row.deployment_id].append(row)
+    return by_deployment
+
+
+def _compute_lost_cutoff(now: datetime) -> datetime:
+    return now - timedelta(seconds=NUMBERS.part_lost_s)
+
+
+def _build_try(
+    deployment: Deployment,
+    instances: Sequence[Allocation],
+    has_pending_output: PendingOutputCheck,
+    now: datetime,
+) -> TaskTry:
+    if deployment.status not in states.TERMINAL:
+        return TaskTry(status=deployment.status, lost=instances[0].node.name if instances else "")
+    pending = [row for row in instances if has_pending_output(row)]
+    return TaskTry(
+        status=deployment.status,
+        outcome=deployment.outcome,
+        placed=bool(instances) or deployment.running_at is not None,
+        causes=frozenset(row.reason for row in instances if row.status == Allocation.Status.FAILED),
+        awaited=bool(pending),
+        lost=next((row.node.name for row in pending if _is_silent(row.node, now)), ""),
+    )
+
+
+def _is_silent(node: Node, now: datetime) -> bool:
+    """Say whether a node of this site, or the site of another node, has not answered for too long."""
+    if not node.site:
+        return node.left_at is not None or (
+            node.lost_at is not None and node.lost_at < _compute_lost_cutoff(now)
+        )
+    peer = Peer.objects.filter(did=node.site).first()
+    if peer is None or peer.blocked_at is not None:
+        return True
+    return peer.state == "unreachable" and find_silence_start(
+        peer.last_seen_at or peer.since
+    ) < _compute_lost_cutoff(now)
+
+
+def _apply_verdict(
+    array: Array, task: ArrayTask, task_try: TaskTry, instances: Sequence[Allocation], now: datetime
+) -> None:
+    """Change a task, and its array, as the verdict about its try demands."""
+    verdict, deployment = task_try.verdict, task.deployment
+    task.failures += verdict is TryVerdict.FAILED
+    task.losses += verdict is TryVerdict.LOST
+    task.state = derive_task_state(
+        verdict, failures=task.failures, losses=task.losses, retries=array.retries, stopping=array.stopping
+    )
+    if verdict is TryVerdict.RUNNING or task_try.placed:
+        array.started_at, array.held_at = array.started_at or now, None
+    if task.state in TASK_IN_PROGRESS or deployment is None:
+        return
+    codes = [row.exit_code for row in instances if row.exit_code is not None]
+    task.exit_code = max(codes, key=abs, default=None)
+    is_too_long = len(deployment.reason) > REASON_MAX
+    task.set_reason(PlainText(deployment.reason[:REASON_MAX]) if is_too_long else deployment.reason_statement)
+    task.ended_at = None if task.state == TaskState.WAITING else deployment.completed_at or now
+    if verdict is TryVerdict.FAILED:
+        task.next_at = now + timedelta(seconds=compute_retry_pause_s(array.retry_pause_s, task.failures))
+    elif verdict is TryVerdict.LOST and task_try.lost:
+        task.set_reason(TaskMachineLost(task_try.lost))
+        task.exit_code = None
+        if deployment.status not in states.TERMINAL:
+            request_deployment_stop(deployment, TryWrittenOff(task_try.lost))
+    elif verdict is TryVerdict.UNPLACED:
+        # The next task would fare no better, so the array pauses. A try that never ran has nothing to keep.
+        if not array.stopping:
+            array.set_reason(task.reason_statement)
+        array.next_at = now + timedelta(seconds=NUMBERS.array_unplaced_pause_s)
+        task.deployment, task.tries = None, task.tries - 1
+        delete_ended_deployments([deployment.pk], actor="")

@@ -25,10 +25,9 @@ from deployments.arrays.rules.tasks import (
 from deployments.arrays.statements import ArrayCancelled, ArrayStoringTasks
 from deployments.arrays.task_deployments import wake_array
 from deployments.bids.services.bidding import compute_demand
-from deployments.chains.restarts import renew_array_waits
 from deployments.chains.selectors import list_open_waits
 from deployments.chains.visibility import hide_predecessors_in_refusals
-from deployments.chains.waits import build_waiting_reason, build_waits, mount_results
+from deployments.chains.waits import build_waiting_reason, build_waits, mount_results, renew_array_waits
 from deployments.datasets.selectors import pin_dataset_versions
 from deployments.ensemble.document import serialize_ensemble
 from deployments.ensemble.model import Ensemble
@@ -45,11 +44,9 @@ from deployments.rules.states import ArrayState, TaskState
 from deployments.services.stop import request_deployment_stop
 from deployments.shells.job_start import require_closed_shells
 from deployments.statements.requests import StoppedWithArray
-from deployments.submission.references import resolve_name_owners
-from deployments.submission.services import require_deployable, resolve_deadline_s
+from deployments.submission.services import require_deployable, resolve_deadline_s, resolve_name_owners
 from deployments.submission.submitted_file import SubmittedFile, apply_max_runtime, apply_site_defaults
-from deployments.volumes.external import require_external_volumes
-from deployments.volumes.network_shares import require_no_new_network_shares
+from deployments.volumes.checks import require_external_volumes, require_no_new_network_shares
 from node.actors.idempotency import record_affected_work
 from node.models import Node
 from node.pages.live import publish_live_update

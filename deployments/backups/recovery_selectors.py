@@ -8,8 +8,7 @@ from django.db.models import Q, QuerySet
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 from capabilities.rules.statements import Statement
-from deployments.backups.dumps import is_outdated_fallback
-from deployments.backups.selectors import find_excluding_service
+from deployments.backups.selectors import find_excluding_service, is_outdated_fallback
 from deployments.backups.statements import (
     SiteWithoutBackups,
     VolumeRestoredForOther,

@@ -1,8 +1,9 @@
-"""Reads which volumes get backups, which services want a say in them, and who sees their snapshots."""
+"""Reads which volumes get backups, which services a backup pauses or dumps, and who sees the snapshots."""
 
 import posixpath
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from typing import Final
 
 from django.db.models import Q, QuerySet
 
@@ -11,16 +12,26 @@ from capabilities.people.naming import filter_by_owned_name
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import get_scoped_deployment_id
-from deployments.backups.databases import choose_backup_spec
-from deployments.ensemble.model import BackupSpec
+from deployments.ensemble.model import AllocationSpec, AllocationType, BackupSpec
 from deployments.formats.bundle import MANAGED_VOLUMES
-from deployments.models import Allocation, VolumeBackup
+from deployments.models import START_REQUESTED, Allocation, VolumeBackup
 from deployments.transfers.services import explain_copy_blocker, require_transfer_support
 from deployments.versions.selectors import find_readable_ensemble, load_version_allocations
 from deployments.volumes.selectors import map_mounting_allocations
 from node.backups.models import Snapshot
 from node.backups.selectors import can_see_all_backups
+from node.machines.rules.executors import get_abilities
 from node.models import Volume
+
+PAUSED_VOLUME_MAX_BYTES: Final = 10 << 30
+DATABASE_IMAGES: Final = frozenset(
+    {
+        *("postgres", "postgresql", "postgis", "pgvector", "pgvecto-rs", "timescaledb", "timescaledb-ha"),
+        *("mysql", "mysql-server", "mariadb", "percona", "percona-server"),
+        *("mongo", "mongodb", "mongodb-community-server", "couchdb", "cassandra", "neo4j", "redis", "valkey"),
+        *("clickhouse", "clickhouse-server", "influxdb", "elasticsearch", "opensearch", "qdrant"),
+    }
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,3 +191,99 @@ def require_snapshot(identity: Identity, number: int) -> Snapshot:
         refusal.hint = f"{DMS} volumes backups lists them"
         raise refusal
     return row
+
+
+def choose_backup_spec(spec: AllocationSpec, volume_bytes: int = 0) -> BackupSpec:
+    """Return an allocation's `backup`. Without one, a service is paused, because any may have a file such as SQLite's.
+
+    A task may end at any moment, which would fail a backup with a pause. And a pause needs a mirror, for which a large
+    volume may not find the space. So these two are paused only for a known database.
+    """
+    image_name = spec.workload.image.partition("@")[0].rpartition("/")[2].partition(":")[0]
+    is_pause_cheap = spec.type == AllocationType.SERVICE and volume_bytes <= PAUSED_VOLUME_MAX_BYTES
+    wants_pause = is_pause_cheap or image_name in DATABASE_IMAGES
+    return spec.backup or BackupSpec(pause=wants_pause and get_abilities(spec.executor).can_pause)
+
+
+def find_service_writers(volume: Volume) -> list[VolumeWriter]:
+    """Return the services whose data a volume holds, running or not: those that will run again, and the last one.
+
+    `Volume.last_allocation` does not tell, because a one-off or a reader may have mounted the volume since.
+    """
+    services = Allocation.objects.filter(
+        START_REQUESTED,
+        node=volume.node_id,
+        owner=volume.owner_id or 0,
+        current=True,
+        type=AllocationType.SERVICE,
+    )
+    keys = [
+        service.pk
+        for service in services.only("name", "spec")
+        if service.pk == volume.last_allocation
+        or any(mount.folder == volume.name for mount in service.parsed_spec.volumes)
+    ]
+    writers = list(select_writers(volume, keys))
+    if not writers:
+        return []
+    instances = [writer.allocation for writer in writers]
+    latest = max(instances, key=lambda instance: instance.started_at or instance.created_at)
+    relevant = {instance.deployment_id for instance in instances if instance.deployment.expected_to_run}
+    relevant.add(latest.deployment_id)
+    return [writer for writer in writers if writer.allocation.deployment_id in relevant]
+
+
+def find_missing_dumps(
+    volumes: Sequence[Volume], *, dumped: Iterable[VolumeWriter] = ()
+) -> list[VolumeWriter]:
+    """Return one replica of each service whose command a backup of these volumes needs, except those in `dumped`."""
+    done = {_identify_service(writer) for writer in dumped}
+    required = {
+        _identify_service(writer): writer
+        for volume in volumes
+        for writer in find_service_writers(volume)
+        if _needs_dump(writer)
+    }
+    return [writer for service, writer in required.items() if service not in done]
+
+
+def _identify_service(writer: VolumeWriter) -> tuple[str, str]:
+    return writer.allocation.deployment_id, writer.allocation.parsed_spec.service
+
+
+def _needs_dump(writer: VolumeWriter) -> bool:
+    if not writer.wishes.command:
+        return False
+    # `pause` says that the files of one moment are a valid backup, and those of a stopped service are such files.
+    return not writer.wishes.pause or any(
+        map(find_backup_excluder, list_written_volumes([writer.allocation]))
+    )
+
+
+def describe_missing_dump(writer: VolumeWriter) -> str:
+    """Return why a backup is incomplete."""
+    state = "sleeps" if writer.allocation.deployment.asleep_at else "was not running"
+    return f"{writer} {state}, and its backup command has made no dump of the latest writes"
+
+
+def _find_deployment_volumes(writers: Iterable[VolumeWriter]) -> list[Volume]:
+    # One service may dump the database of another.
+    deployments = {writer.allocation.deployment_id for writer in writers}
+    return list_written_volumes(list(Allocation.objects.filter(deployment__in=deployments, current=True)))
+
+
+def find_fallback_volumes(writers: Iterable[VolumeWriter]) -> list[Volume]:
+    """Return the volumes in `leave_out`, which have the only copy of the latest writes while dumps are missing."""
+    volumes = _find_deployment_volumes(writers)
+    declined = VolumeBackup.objects.filter(volume__in=volumes, left_out=True).values_list("volume", flat=True)
+    return [volume for volume in volumes if volume.pk not in declined and find_excluding_service(volume)]
+
+
+def is_outdated_fallback(volume: Volume, snapshot: Snapshot) -> bool:
+    """Say whether a snapshot only stood in for a missing dump, and a newer backup has that dump."""
+    if not snapshot.incomplete or not find_excluding_service(volume):
+        return False
+    siblings = _find_deployment_volumes(find_service_writers(volume))
+    with_dumps = [sibling for sibling in siblings if find_missing_dumps([sibling])]
+    newer = Snapshot.objects.filter(volume__in=with_dumps, created_at__gt=snapshot.created_at)
+    return newer.filter(incomplete="").exists()

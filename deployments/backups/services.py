@@ -11,8 +11,7 @@ from django.utils import timezone
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.backups.dumps import find_service_writers
-from deployments.backups.selectors import explain_backup_blocker, find_unsavable_volumes
+from deployments.backups.selectors import explain_backup_blocker, find_service_writers, find_unsavable_volumes
 from deployments.browse.rules import validate_file_path
 from deployments.models import Transfer, VolumeBackup
 from deployments.transfers.progress import list_writing_deployments
@@ -25,8 +24,7 @@ from deployments.transfers.services import (
 from node.backups.models import Snapshot
 from node.backups.selectors import require_backup_repository
 from node.models import Node, Volume
-from node.notices.rules.causes import fingerprint_errors
-from node.notices.rules.kinds import Kind
+from node.notices.rules import Kind, fingerprint_errors
 from node.notices.services import mark_cause_resolved, mark_causes_resolved_except, notify_person
 from node.pages.live import publish_live_update
 from node.wake import NETWORK_QUEUE, enqueue_on_commit

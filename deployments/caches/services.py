@@ -6,7 +6,7 @@ from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.remote.services.routing import route_to_site
-from deployments.volumes import site_messages
+from deployments.volumes import messages
 from node.models import Node
 from node.volumes.person_keys import append_person_key, derive_person_key
 from node.volumes.rules import JOB_CACHE_VOLUME
@@ -15,10 +15,10 @@ from node.volumes.rules import JOB_CACHE_VOLUME
 def clear_remote_cache(person: Identity, node: Node) -> int:
     """Have the node's site delete the cache, and return its size. Raise Refusal while a job uses it."""
     name = append_person_key(JOB_CACHE_VOLUME, derive_person_key(person.did, node.site))
-    request = site_messages.DeleteRequest(peer=node.peer_id, name=name)
+    request = messages.DeleteRequest(peer=node.peer_id, name=name)
     try:
-        response = route_to_site(node.site, site_messages.DELETE, request.wire())
-        return site_messages.Deleted.model_validate(response.payload).used_bytes
+        response = route_to_site(node.site, messages.DELETE, request.wire())
+        return messages.Deleted.model_validate(response.payload).used_bytes
     except ValidationError:
         raise Refusal("bad_answer", f"the answer of {node.name} makes no sense", status=502) from None
     except Refusal as refusal:

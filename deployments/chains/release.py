@@ -1,9 +1,9 @@
-"""Lets waiting work go on when its predecessors have ended, or fails it. A repeated call is harmless."""
+"""Lets waiting work go on with its predecessors' files when they have ended, or fails it. Safe to repeat."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from datetime import datetime
-from typing import Final
+from typing import Final, Protocol
 
 from django.db import transaction
 from django.db.models import Q
@@ -14,15 +14,15 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.statements import Statement
 from capabilities.statement_columns import build_reason_columns
 from deployments.arrays import services as arrays
-from deployments.arrays.task_states import PendingOutputCheck
+from deployments.arrays.feeder import PendingOutputCheck
 from deployments.bids.services.bidding import compute_demand
-from deployments.chains.predecessors import find_current_predecessor, get_end_time
 from deployments.chains.selectors import (
     ChainedWork,
     find_chained_work,
+    find_current_predecessor,
+    get_end_time,
     list_waits_by_waiter,
 )
-from deployments.chains.shared_folder import UploadUpdater, list_folder_predecessors, update_upload
 from deployments.chains.statements import (
     ReleaseRefused,
     ReleaseWaitsForCapacity,
@@ -42,8 +42,10 @@ from deployments.chains.waits import (
     require_satisfiable_wait,
 )
 from deployments.ensemble.document import deserialize_ensemble, serialize_ensemble
+from deployments.ensemble.job_defaults import GETS_PRIVATE_RESULTS, RUN_FOLDER, SINGLE_JOB_NAME
 from deployments.ensemble.model import Ensemble
 from deployments.ensemble.replica_expansion import apply_replica_counts
+from deployments.formats.selection.local_git_rules import LocalGitRules
 from deployments.models import Allocation, Array, Deployment, Wait
 from deployments.quotas.services import require_within_limits
 from deployments.rules.events import EventKind
@@ -245,3 +247,63 @@ def _fail(waiter: ChainedWork, reason: Statement) -> None:
         arrays.save_and_wake_array(row)
     elif row is not None:
         request_deployment_stop(row, reason, failed=True)
+
+
+class UploadUpdater(Protocol):
+    """Applies the changes that jobs have made to their uploads, in this order, to another upload."""
+
+    def __call__(
+        self, owner: Identity, digest: str, jobs: Sequence[Allocation], *, git_rules: LocalGitRules | None
+    ) -> str:
+        """Return the digest of the updated upload."""
+
+
+def list_folder_predecessors(waiter: ChainedWork, waits: Iterable[Wait]) -> list[Allocation]:
+    """Return the jobs whose changes the waiter's upload lacks, in the order of their ends.
+
+    They are its predecessors in the same folder, and theirs. A wait that mounts the results elsewhere does not count.
+    """
+    if not (folder := _find_script_folder(waiter)):
+        return []
+    ids: set[str] = set()
+    waiting = [wait.after for wait in waits if not wait.path]
+    while waiting:
+        jobs = Deployment.objects.filter(pk__in=waiting, owner=waiter.owner, series="").exclude(pk__in=ids)
+        found = {job.pk for job in jobs if _find_script_folder(job) == folder}
+        ids |= found
+        waiting = list(Wait.objects.filter(deployment__in=found, path="").values_list("after", flat=True))
+    instances = Allocation.objects.filter(deployment__in=ids, current=True).exclude(attempt=0)
+    return [
+        instance
+        for instance in instances.select_related("node", "deployment").order_by("ended_at")
+        # Results that were downloaded before the upload are in it, unless the person has deleted them.
+        if not instance.results_versions.filter(
+            attempt=instance.attempt, fetched_at__lt=waiter.created_at
+        ).exists()
+    ]
+
+
+def _find_script_folder(work: ChainedWork) -> str:
+    ensemble = deserialize_ensemble(work.ensemble)
+    job = ensemble.allocations.get(SINGLE_JOB_NAME)
+    return ensemble.metadata.get(RUN_FOLDER, "") if job and job.workload.python and job.keep_changes else ""
+
+
+def update_upload(
+    ensemble: Ensemble, owner: Identity, jobs: Sequence[Allocation], update: UploadUpdater
+) -> Ensemble:
+    """Return the ensemble of a script with the changes of those jobs in its folder."""
+    if not jobs:
+        return ensemble
+    spec = ensemble.allocations[SINGLE_JOB_NAME]
+    git_rules = (
+        None if GETS_PRIVATE_RESULTS in ensemble.metadata else LocalGitRules.from_metadata(ensemble.metadata)
+    )
+    files = tuple(
+        replace(file, bundle=update(owner, file.bundle, jobs, git_rules=git_rules))
+        if file.bundle and file.path == spec.keep_changes
+        else file
+        for file in spec.workload.files
+    )
+    updated = replace(spec, workload=replace(spec.workload, files=files))
+    return replace(ensemble, allocations={**ensemble.allocations, SINGLE_JOB_NAME: updated})

@@ -13,9 +13,7 @@ from rest_framework.views import APIView
 from capabilities.caller import detect_request_source, get_caller_address, get_caller_identity
 from deployments.code.api import RUN_HELP
 from deployments.comparisons.code_difference import ChangedFile, CodeDifference, compare_code
-from deployments.comparisons.rules.goals import Goal
-from deployments.comparisons.rules.summary import RunCurve
-from deployments.comparisons.rules.table import ComparedRun, Comparison, MetricColumn, MetricValues
+from deployments.comparisons.rules import ComparedRun, Comparison, Goal, MetricColumn, MetricValues, RunCurve
 from deployments.comparisons.services import LIST, ComparisonRequest, build_csv_response, compare_runs
 from deployments.comparisons.summaries import SummaryLoader
 from deployments.exec.services import EXEC

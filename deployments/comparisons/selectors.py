@@ -1,5 +1,6 @@
-"""Finds the runs to compare, and reads their parameters. No query is made for each run."""
+"""Finds the runs to compare, reads their parameters, and tells apart the jobs that have the same name."""
 
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -9,19 +10,23 @@ from django.db.models import Q, QuerySet
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from deployments.arrays.pages.lines import ArrayLine
 from deployments.arrays.selectors import arrays_visible_to, get_array
-from deployments.comparisons.rules.parameters import list_parameters
+from deployments.comparisons.rules import format_parameters, keep_differences, list_parameters
 from deployments.ensemble.job_defaults import RUN_FOLDER
 from deployments.ensemble.workload.model import Workload
 from deployments.models import ARRAY_SERIES_PREFIX, Array, ArrayTask, Deployment
-from deployments.pages.listing import COLUMNS_READ
+from deployments.pages.listing import COLUMNS_READ, DeploymentRow
 from deployments.rules.states import SHELL_OF
 from deployments.selectors import deployment_get, visible_to
-from deployments.sharing.checks import find_capability_refusal
-from deployments.sharing.values import may_read_values
+from deployments.sharing.checks import find_capability_refusal, may_read_values
 
 RUNS_MAX: Final = 1_000
 ARRAY_INFO: Final = "/dms/node/deployment/info/array"
+
+# `ps` cuts names, and a script's name ends with its arguments.
+NAME_CHARS_SEEN: Final = 30
+LABEL_MAX_CHARS: Final = 120
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,3 +124,26 @@ def load_parameters(identity: Identity, jobs: Iterable[Deployment]) -> dict[str,
             ).items()
         }
     return parameters
+
+
+def describe_namesakes(identity: Identity, deployments: Iterable[Deployment]) -> dict[str, str]:
+    """Return the parameters in which each job differs from its namesakes, such as `LR=0.01`, by its id.
+
+    It makes one query, and none if all names differ.
+    """
+    by_name = defaultdict[tuple[int, str], list[Deployment]](list)
+    for job in deployments:
+        if job.only_tasks:
+            by_name[job.owner_id, job.name[:NAME_CHARS_SEEN]].append(job)
+    groups = [jobs for jobs in by_name.values() if len(jobs) > 1]
+    parameters = load_parameters(identity, (job for jobs in groups for job in jobs))
+    labels: dict[str, str] = {}
+    for jobs in groups:
+        differences = keep_differences({job.pk: parameters[job.pk] for job in jobs if job.pk in parameters})
+        labels |= {key: format_parameters(values)[:LABEL_MAX_CHARS] for key, values in differences.items()}
+    return labels
+
+
+def describe_namesake_rows(identity: Identity, rows: Iterable[DeploymentRow | ArrayLine]) -> dict[str, str]:
+    """Return the same for the rows of a page."""
+    return describe_namesakes(identity, (row.deployment for row in rows if isinstance(row, DeploymentRow)))

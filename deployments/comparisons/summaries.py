@@ -16,7 +16,7 @@ from pydantic import TypeAdapter
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import RELEASE
-from deployments.comparisons.rules.summary import Figures, RunCurve, RunSummary, summarize_metrics
+from deployments.comparisons.rules import Figures, RunCurve, RunSummary, summarize_metrics
 from deployments.exec.services import EXEC
 from deployments.metrics.services import load_job_metrics
 from deployments.models import Allocation, Deployment, MetricsSummary, ResultsVersion

@@ -1,5 +1,8 @@
-"""The page that compares runs, and the card with the best tasks on the page of an array."""
+"""The page that compares runs, with its charts, and the card with the best tasks on the page of an array."""
 
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import Final
 
 from django.contrib.auth.decorators import login_required
@@ -11,18 +14,20 @@ from django.views.decorators.http import require_safe
 from capabilities.caller import get_caller_address, get_caller_identity
 from capabilities.rules.refusal import Refusal
 from deployments.arrays.selectors import arrays_visible_to
-from deployments.comparisons.charts import RUNS_DRAWN, RunRow, build_charts, build_run_rows
 from deployments.comparisons.code_difference import compare_code
-from deployments.comparisons.rules.goals import Goal
-from deployments.comparisons.rules.table import Comparison
+from deployments.comparisons.rules import ComparedRun, Comparison, Goal, MetricColumn, format_parameters
 from deployments.comparisons.selectors import ARRAY_INFO, RUNS_MAX, SelectedRuns
 from deployments.comparisons.services import LIST, ComparisonRequest, build_csv_response, compare_runs
 from deployments.comparisons.summaries import SummaryLoader
 from deployments.exec.services import EXEC
+from deployments.metrics.rules.numbers import format_value
 from deployments.rules.states import TERMINAL
 from node.pages.requests import require_page_capabilities
 
 BEST_TASKS_SHOWN: Final = 5
+
+# People cannot tell more colours apart. comparison.css has them.
+RUNS_DRAWN: Final = 8
 
 
 @require_safe
@@ -116,3 +121,74 @@ def _compare(
     identity = get_caller_identity(request)
     loader = SummaryLoader(identity, source="web", remote_addr=get_caller_address(request), may_wait=may_wait)
     return compare_runs(identity, selected, asked, loader, curves=curves)
+
+
+@dataclass(frozen=True, slots=True)
+class MetricCell:
+    """The values of one run in one column, as text. Both are empty if the run lacks the metric."""
+
+    name: str
+    last: str = ""
+    best: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class RunRow:
+    """A run in the table. It has a `colour` if its curves are drawn."""
+
+    run: ComparedRun
+    colour: int | None
+    parameters: list[tuple[str, str]]
+    cells: list[MetricCell]
+
+    @property
+    def differences(self) -> str:
+        """The parameters that tell it from the other runs."""
+        return format_parameters(self.run.parameters)
+
+
+@dataclass(frozen=True, slots=True)
+class OverlaidChart:
+    """The curves of one metric. `lines_json` has the label, the colour and the points of each."""
+
+    name: str
+    axis: str
+    count: int
+    lines_json: str
+
+
+def build_run_rows(comparison: Comparison) -> list[RunRow]:
+    """Return the rows. Colours follow the order of submission, so that they stay when the ranks change."""
+    drawn = sorted((run for run in comparison.runs if run.curves), key=lambda run: (run.created_at, run.id))
+    colours: Mapping[str, int] = {run.id: colour for colour, run in enumerate(drawn)}
+    return [
+        RunRow(
+            run,
+            colours.get(run.id),
+            [(name, run.parameters.get(name, "")) for name in comparison.parameters],
+            [_build_cell(run, column) for column in comparison.metrics],
+        )
+        for run in comparison.runs
+    ]
+
+
+def _build_cell(run: ComparedRun, column: MetricColumn) -> MetricCell:
+    if (values := run.metrics.get(column.name)) is None:
+        return MetricCell(column.name)
+    last = "NaN" if values.last is None else format_value(values.last)
+    return MetricCell(column.name, last, "" if values.best is None else format_value(values.best))
+
+
+def build_charts(comparison: Comparison, rows: list[RunRow]) -> list[OverlaidChart]:
+    """Return a chart for each metric, or several if some runs count steps and others epochs."""
+    lines: dict[tuple[str, str], list[dict[str, object]]] = {}
+    for column in comparison.metrics:
+        for row in rows[:RUNS_DRAWN]:
+            if (curve := row.run.curves.get(column.name)) and curve.values:
+                label, points = row.differences or row.run.name, [curve.positions, curve.values]
+                line: dict[str, object] = {"label": label, "colour": row.colour, "points": points}
+                lines.setdefault((column.name, curve.axis), []).append(line)
+    return [
+        OverlaidChart(name, axis, len(chart_lines), json.dumps(chart_lines, separators=(",", ":")))
+        for (name, axis), chart_lines in lines.items()
+    ]

@@ -19,8 +19,7 @@ from deployments.ensemble.fields.root_fields import ContractSpec
 from deployments.ensemble.model import EGRESS, NO_EGRESS, PUBLIC_EGRESS, SLEEP_AFTER, AutoscaleSpec
 from deployments.ensemble.names import NODE_NAME
 from deployments.ensemble.problems import SourcePosition, join_field_path
-from deployments.ensemble.text.gpu_shorthand import parse_gpus
-from deployments.ensemble.text.shorthand import ShorthandError
+from deployments.ensemble.text.shorthand import ShorthandError, parse_gpus
 from deployments.ensemble.text.tree import Mapping as Map
 from deployments.ensemble.text.tree import Scalar
 from deployments.ensemble.workload.options import SHARED_NETWORK

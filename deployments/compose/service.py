@@ -10,19 +10,15 @@ from deployments.compose.build import read_build
 from deployments.compose.container import read_container
 from deployments.compose.environment import read_environment, read_label_files
 from deployments.compose.grouping import ServiceExtension, read_service_extension
-from deployments.compose.health import read_health
-from deployments.compose.hooks import read_hooks
+from deployments.compose.lifecycle import ComposeRestartPolicy, read_health, read_restarts, read_updates
 from deployments.compose.notes import EXTENSION_KEY, ComposeSection
 from deployments.compose.ports import ComposePort, read_ports
-from deployments.compose.process import read_process
+from deployments.compose.process import read_hooks, read_process
 from deployments.compose.project.reader import BytesFileReader
-from deployments.compose.restarts import ComposeRestartPolicy, read_restarts
 from deployments.compose.sizing import Sizing, read_sizing
 from deployments.compose.start_order import ServiceDependency, read_depends_on
-from deployments.compose.storage.engine_socket import add_api_socket_mount
 from deployments.compose.storage.files import LocalFiles
-from deployments.compose.storage.mounts import VolumeSources, read_mounts
-from deployments.compose.updates import read_updates
+from deployments.compose.storage.mounts import VolumeSources, add_api_socket_mount, read_mounts
 from deployments.ensemble import limits
 from deployments.ensemble.names import MAX_IMAGE, is_image
 from deployments.ensemble.problems import SourcePosition

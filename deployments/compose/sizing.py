@@ -5,7 +5,7 @@ from decimal import Decimal, InvalidOperation
 from typing import Any, Final
 
 from capabilities.rules.units import format_exact_size, parse_binary_size
-from deployments.compose.health import parse_compose_duration_ns
+from deployments.compose.lifecycle import parse_compose_duration_ns
 from deployments.compose.notes import ComposeSection, extract_text_list
 from deployments.ensemble.limits import PROJECT_VALUES, SERVICE_GPUS
 from deployments.ensemble.model import OFFER

@@ -9,8 +9,7 @@ from capabilities.people.services import list_team_ids
 from capabilities.rules.refusal import Refusal
 from deployments.datasets.selectors import find_site_only_dataset
 from deployments.ensemble.model import Ensemble
-from deployments.ensemble.private_data import has_private_data
-from deployments.ensemble.secrets import list_ensemble_secrets
+from deployments.ensemble.secrets import has_private_data, list_ensemble_secrets
 from deployments.models import AcceptedSite, Allocation, Bid, Deployment, OwnMachinesRule, Secret
 from deployments.rules.consent import (
     CONSENT,

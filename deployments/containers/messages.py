@@ -5,7 +5,7 @@ from typing import Any, Literal, Self
 
 from pydantic import Field, ValidationInfo, field_validator, model_validator
 
-from deployments.ensemble.text.gpu_shorthand import RAM_WITH_GPU
+from deployments.ensemble.text.shorthand import RAM_WITH_GPU
 from deployments.formats.answers import GivenPort
 from deployments.messages import AGREED_HELP
 from node.actors.rules.message import Message

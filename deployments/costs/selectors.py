@@ -1,4 +1,4 @@
-"""Reads the meter. The database adds up the seconds of each price, so a sum needs one query and little memory."""
+"""Reads the meter, and finds the other sites that people name in requests about costs."""
 
 import heapq
 import itertools
@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from decimal import Decimal
+from functools import cached_property
 from typing import Final
 
 from django.db import models
@@ -16,6 +17,8 @@ from django.db.models.functions import Concat, Greatest, Least
 
 from capabilities.models import Identity
 from capabilities.people.services import list_team_ids
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
 from capabilities.services import can_see_all_deployments, get_scoped_deployment_id
 from deployments.costs.rules.amounts import (
     ONCE,
@@ -28,6 +31,9 @@ from deployments.costs.rules.lines import LinesBy, parse_money_amounts
 from deployments.costs.rules.spans import Span, split_into_days, to_epoch_second
 from deployments.costs.rules.statement import SIGNED, MeterSum, StatementLineKey
 from deployments.models import Charge, Statement
+from node.models import Peer
+from node.peers.selectors.machines import find_site
+from node.peers.selectors.names import SiteNames
 from node.profile.rules.money import Money
 
 SECONDS: Final = models.BigIntegerField()
@@ -214,3 +220,29 @@ def sum_charges_by_day(rows: QuerySet[Charge], month: Span, now: datetime) -> di
         for day, quantity in zip(daily_sums[as_provider], row[len(PRICED) :], strict=True):
             _add_charge(day, row[: len(PRICED)], quantity)
     return dict(daily_sums)
+
+
+class BillingSiteNames(SiteNames):
+    """Names of sites, also of those whose agreement with this one has ended."""
+
+    @cached_property
+    def _former(self) -> dict[str, str]:
+        return dict(Identity.objects.filter(kind=Identity.Kind.PEER).values_list("did", "name"))
+
+    def name(self, did: str) -> str:
+        return super().name(did) if self.find_peer(did) else self._former.get(did) or did
+
+
+def require_known_site(text: str) -> Peer:
+    """Return the known site with this name or DID. Raise Refusal."""
+    if site := find_site(text):
+        return site
+    detail = f"no other site is called {text!r}"
+    raise Refusal(
+        "not_found", detail, status=404, hint=f"give its DID, which {DMS} machines peers list shows"
+    )
+
+
+def resolve_site_did(text: str) -> str:
+    """Return the DID of a site with this name or DID, which need not be known any more; empty for an empty text."""
+    return text if not text or text.startswith("did:") else require_known_site(text).did

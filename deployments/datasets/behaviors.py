@@ -19,8 +19,7 @@ from deployments.formats.entries import DIGEST
 from deployments.models import Dataset, DatasetCopy, DatasetVersion
 from deployments.remote.allocation_messages import Done
 from deployments.volumes.behaviors import resolve_requested_volume
-from deployments.volumes.messages import VolumeInfoRequest
-from deployments.volumes.site_messages import NAME_PATTERN
+from deployments.volumes.messages import NAME_PATTERN, VolumeInfoRequest
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 

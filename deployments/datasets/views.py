@@ -1,4 +1,7 @@
-"""The page of datasets, and the forms that publish a volume and withdraw a version."""
+"""The page of datasets, the forms that publish and withdraw a version, and the work that needs one."""
+
+from collections import defaultdict
+from contextlib import suppress
 
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
@@ -9,11 +12,15 @@ from django.views.decorators.http import require_POST, require_safe
 from capabilities.caller import get_caller_identity
 from capabilities.models import Identity
 from capabilities.people.naming import format_name_for_viewer, format_qualified_name
+from capabilities.rules.refusal import Refusal
 from capabilities.services import can_see_all_deployments
 from deployments.datasets.behaviors import PATH, build_dataset_items
-from deployments.datasets.selectors import list_mountable_datasets, versions_visible_to
-from deployments.datasets.users import describe_dataset_users
+from deployments.datasets.selectors import iter_dataset_mounts, list_mountable_datasets, versions_visible_to
 from deployments.models import DatasetVersion
+from deployments.needs.checks import resolve_datasets
+from deployments.needs.watch import WatchedWork, describe_work
+from deployments.secrets.users import filter_visible_consumers
+from deployments.versions.pending_work import list_pending_work, list_stopped_work
 from deployments.volumes.selectors import volumes_visible_to
 from node.actors import invocation
 from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
@@ -102,3 +109,17 @@ def dataset_withdraw(request: HttpRequest, pk: int) -> HttpResponse:
         invoke_as_user(request, f"{PATH}/withdraw", {"Name": name, "Version": version.number})
         messages.info(request, f"{version} is withdrawn. Its files are deleted once nothing mounts them.")
     return redirect("datasets")
+
+
+def describe_dataset_users(viewer: Identity) -> dict[str, list[str]]:
+    """Return the names of the work that the viewer may see, by the digest that its next start would mount."""
+    digests = defaultdict[WatchedWork, set[str]](set)
+    for work in (*list_pending_work(), *list_stopped_work()):
+        with suppress(Refusal):  # it has lost a dataset already
+            for mount in iter_dataset_mounts(resolve_datasets(work).allocations.values()):
+                digests[work.by].add(mount.digest)
+    names = defaultdict[str, list[str]](list)
+    for user in filter_visible_consumers(viewer, list(digests)):
+        for digest in digests[user]:
+            names[digest].append(describe_work(user))
+    return names

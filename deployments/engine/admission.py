@@ -26,7 +26,7 @@ from deployments.placement.choice import to_priced_bids
 from deployments.placement.commit import commit_placement
 from deployments.quotas.services import load_deployment_demand, require_quota
 from deployments.remote.messages import INSTANCES_MAX, PartHeader, WantedInstance
-from deployments.remote.rules.offline import merge_offline_limits
+from deployments.remote.rules import merge_offline_limits
 from deployments.remote.services import bids, jobs
 from deployments.rules.demand import LASTS, Demand
 from deployments.rules.events import EventKind

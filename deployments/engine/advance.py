@@ -1,4 +1,4 @@
-"""The engine's loop: observe, reconcile, apply, until the deployments have to wait.
+"""The engine's loop (observe, reconcile, apply), and what runs it: sweeps and freed resources.
 
 Any number of processes may call it at any time. It locks the deployments' rows, reads and writes only rows, and wakes
 workers after the commit. A repeated call is harmless, so a lost message only delays a deployment until the next sweep.
@@ -7,14 +7,18 @@ workers after the commit. A repeated call is harmless, so a lost message only de
 from collections.abc import Collection, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field, replace
-from datetime import datetime
+from datetime import datetime, timedelta
+from typing import Any
+from uuid import UUID
 
 from django.db import transaction
-from django.db.models import QuerySet
+from django.db.models import Case, Exists, F, OuterRef, Q, QuerySet, When
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.paging import prefix_related_fields
 from capabilities.rules.snapshot import cache_reads
+from capabilities.selectors import get_site_context
 from deployments.bids.services.shortlist import (
     TooFewNodesClaimedError,
     claim_least_busy_nodes,
@@ -23,26 +27,39 @@ from deployments.bids.services.shortlist import (
 from deployments.engine.apply import apply_plans
 from deployments.engine.bidding import Bidder
 from deployments.engine.facts import BiddingState, DeploymentFacts, RoundPending, RoundWon
-from deployments.engine.network import sync_private_network
 from deployments.engine.observe import load_facts_in_bulk
 from deployments.engine.plan import CopyVolumes, Enqueue, RollBack, StartMove, StepPlan
 from deployments.engine.reconcile import STEPS_MAX, reconcile
 from deployments.engine.rules.phases import Phase
 from deployments.engine.rules.standby import count_missing_standbys
-from deployments.models import ARRAY_SERIES_PREFIX, LOCK_ORDER, Deployment
-from deployments.networks.orchestrator import SubnetOutcome
+from deployments.models import ARRAY_SERIES_PREFIX, LOCK_ORDER, Allocation, Deployment, Job, Part
+from deployments.networks.orchestrator import SubnetOutcome, reconcile_subnet
+from deployments.networks.services import accept_network_plan
 from deployments.placement.commit import lock_for_commits
+from deployments.queue.services import queue
 from deployments.queue.services.queue import has_queued_deployments
 from deployments.quotas.services import load_account_limits
+from deployments.remote.rules import LOST_TIMEOUT, find_pause_reason
+from deployments.remote.services.jobs import list_leased_instances
+from deployments.remote.services.parts import resend_parts
 from deployments.rules import states
+from deployments.rules.states import Desired, PartState
+from deployments.selectors import build_queued_filter
 from deployments.services.stop import ADVANCE_TASK
 from deployments.services.timeline import batch_timeline_events
 from deployments.versions.selectors import find_readable_ensemble
 from deployments.volumes.homes import list_mounted_volume_names
 from node.logger.rules.context import with_log_id
+from node.machines.services.drain import mark_drained_if_empty
+from node.machines.services.hardware import usage_of
 from node.models import DOCUMENTS as NODE_DOCUMENTS
+from node.models import Node
 from node.outside import OUTSIDE
 from node.wake import enqueue_on_commit
+
+Status = Allocation.Status
+
+RESOURCES_FREED_TASK = "workers.tasks.orchestrate.room"
 
 
 @with_log_id("deployment")
@@ -284,3 +301,125 @@ def _step_until_placed(run: ReconcileRun, now: datetime) -> None:
             )
         else:
             _observe_and_plan([run], now)
+
+
+def list_advanceable_deployments(node: Node, now: datetime) -> list[str]:
+    """Return the node's deployments that may be able to advance, except those that run or start normally."""
+    instances = Allocation.objects.filter(deployment=OuterRef("pk"))
+    alive = instances.exclude(status__in=states.ALLOCATION_TERMINAL)
+    unfinished = Deployment.objects.filter(orchestrator=node, status__in=states.UNFINISHED)
+    steady = (
+        Q(desired=Desired.RUN, unreconciled=False, waits_for_machine=None)
+        & Exists(alive)
+        & ~Exists(alive.filter(spare=True))
+    )
+    waiting = unfinished.exclude(steady & Q(status=states.RUNNING))
+    if not NUMBERS.restore_provisioning_s:
+        # If all instances are starting locally, the engine has nothing to do before the deadline.
+        not_starting = instances.filter(~Q(status=Status.PENDING, node__site="") | Q(execution_id=""))
+        starting = Q(status=states.PROVISIONING, running_at=None, deadline_at__gt=now)
+        waiting = waiting.exclude(steady & starting & ~Exists(not_starting))
+    # Queued deployments are left out too: `queue.select_next_in_queue` returns them when it is their turn.
+    waiting = waiting.exclude(build_queued_filter() & Q(queue_until__gt=now))
+    waiting = waiting.exclude(awaits=True, desired=Desired.RUN)
+    return list(waiting.order_by("created_at").values_list("pk", flat=True))
+
+
+def list_silent_site_deployments(now: datetime) -> list[str]:
+    """Return the deployments that wait to be placed again, or have a part on a site that may be lost."""
+    silent = Part.objects.filter(heard_at__lt=now - LOST_TIMEOUT - F("slack")).exclude(state=PartState.ENDED)
+    rows = Deployment.objects.filter(site="", status__in=states.UNFINISHED)
+    return _list_ids_oldest_first(
+        rows.filter(Q(status=states.UPDATING) | Q(pk__in=silent.values("deployment")))
+    )
+
+
+def list_lost_node_deployments(now: datetime) -> list[str]:
+    """Return the deployments with instances on nodes that have been lost for longer than their lease."""
+    nodes = list(Node.objects.filter(lost_at__lt=now - timedelta(seconds=NUMBERS.part_lost_s)))
+    if not nodes:
+        return []
+    rows = Allocation.objects.filter(node__in=nodes).exclude(status__in=states.ALLOCATION_TERMINAL)
+    return _list_ids_oldest_first(Deployment.objects.filter(pk__in=rows.values("deployment")))
+
+
+def list_expired_jobs(now: datetime) -> list[str]:
+    """Return the jobs whose lease or commit has expired, or whose orchestrator may have been silent for too long."""
+    held = Allocation.objects.filter(deployment=OuterRef("pk"), desired=Desired.HOLD, status=Status.PENDING)
+    expired = Case(When(Exists(held), committed_until__lt=now, then=True), default=False)
+    rows = Job.objects.filter(deployment__status__in=states.UNFINISHED, deployment__desired=Desired.RUN)
+    annotated = rows.annotate(leased=Exists(list_leased_instances(OuterRef("pk"))), commit_over=expired)
+    jobs = list(annotated.only("site", "confirmed_at", "lease_s", "offline_limit_s", "budget_s"))
+    ended = get_site_context().parted if jobs else ()
+    due = []
+    for job in jobs:
+        silent_s = (now - job.confirmed_at).total_seconds()
+        if (
+            job.commit_over
+            or job.site in ended
+            or find_pause_reason(silent_s, job.offline_limit_s, job.budget_s)
+            or (job.leased and 0 < job.lease_s < silent_s)
+        ):
+            due.append(job.pk)
+    return due
+
+
+def _list_ids_oldest_first(rows: QuerySet[Deployment]) -> list[str]:
+    return list(rows.order_by("created_at").values_list("pk", flat=True))
+
+
+def complete_drain_if_empty(node: Node) -> None:
+    """Complete the node's drain, if nothing runs there any more."""
+    if node.draining_at is not None and node.drained_at is None:
+        mark_drained_if_empty(node, timezone.now())
+
+
+def handle_freed_resources(node: Node) -> None:
+    """Complete a drain and advance queued deployments, where that is now possible."""
+    complete_drain_if_empty(node)
+    if not queue.list_queued_deployments(node).exists():
+        return
+    candidates = queue.select_next_in_queue(node, usage_of(node))
+    for deployment_id in candidates.fitting:
+        deployment_advance(deployment_id, has_room=True)
+    for deployment_id in candidates.doubtful:
+        deployment_advance(deployment_id)
+
+
+def handle_freed_remote_capacity(node_id: UUID) -> None:
+    """Let the head of the queue request bids at once, because this site's work has freed capacity on another site."""
+    for deployment_id in queue.select_first_for_rebid(node_id):
+        deployment_advance(deployment_id, has_room=True)
+
+
+def on_resources_freed(sender: Any, node_id: UUID, **_: Any) -> None:
+    """Wake a worker if a deployment or a drain waits for the freed resources."""
+    draining = Node.objects.filter(pk=node_id, drained_at=None).exclude(draining_at=None)
+    if queue.has_queued_deployments() or draining.exists():
+        enqueue_on_commit(RESOURCES_FREED_TASK, str(node_id), queue="orchestrator")
+
+
+def sync_private_network(deployment: Deployment, facts: DeploymentFacts, now: datetime) -> SubnetOutcome:
+    """Update the private network's plan, and notify the sites. A deployment on one machine costs no query.
+
+    The result affects the engine in one way only: new instances may have to wait for the network.
+    """
+    if facts.job is not None:
+        if facts.ended:
+            accept_network_plan(deployment, None, now)
+        return SubnetOutcome()
+    # A stopping instance may still need the others, so the network stays unchanged until all have ended.
+    stopping = facts.desired is Desired.STOP and not facts.ended
+    if stopping or not (deployment.has_subnet or _may_need_subnet(deployment, facts)):
+        return SubnetOutcome()
+    sync_result = reconcile_subnet(deployment, now)
+    resend_parts(deployment, sync_result.tell, now)
+    return sync_result
+
+
+def _may_need_subnet(deployment: Deployment, facts: DeploymentFacts) -> bool:
+    machines = {instance.machine.id for instance in facts.live}
+    if len(machines) != 1:
+        return len(machines) > 1
+    ensemble = find_readable_ensemble(deployment.version_id)
+    return bool(ensemble and ensemble.subnet_join)

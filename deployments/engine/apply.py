@@ -23,7 +23,7 @@ from deployments.backups.recovery import (
     adopt_restored_volumes,
     start_recovery_restores,
 )
-from deployments.costs.services.mirror import suspend_spans
+from deployments.costs.services.meter import suspend_spans
 from deployments.engine import instances
 from deployments.engine import plan as actions
 from deployments.engine.effects import derive_desired_state, makes_checkpoint_due, predict_facts_after
@@ -55,12 +55,12 @@ from deployments.statements.absences import ServicesWrittenOff, SiteCountsAsLost
 from deployments.statements.lists import split_reasons
 from deployments.statements.replacement import StartingBeside, StoppingPredecessor
 from deployments.statements.requests import InstanceReplacedBy, ReplacedByDeployment
-from deployments.statements.standbys import StandbyTakesOver
 from deployments.statements.status import CapacityReserved
+from deployments.statements.steps import StandbyTakesOver
 from deployments.versions.selectors import load_version_ensemble
 from node.logger.rules.context import bind_log_ids
 from node.logger.rules.spans import add_span_event
-from node.machines.services.kept_containers import remove_kept_containers
+from node.machines.services.disk_usage import remove_kept_containers
 from node.machines.services.ledger import release_reservations
 from node.wake import enqueue_on_commit
 

@@ -9,7 +9,7 @@ from django.db.models import QuerySet
 
 from capabilities.rules.refusal import Refusal
 from deployments.allocations.services.kept_containers import TOO_LARGE
-from deployments.backups.recovery_notices import notify_blocked_recovery
+from deployments.backups.recovery import notify_blocked_recovery
 from deployments.bids.rules.request import (
     CHECKPOINT,
     OutdatedThere,
@@ -38,7 +38,7 @@ from deployments.engine.facts import (
 from deployments.engine.plan import Commit, RequestBids, StepPlan
 from deployments.engine.rules.placement import choose_nodes_to_ask, has_queue_timed_out
 from deployments.engine.subjects import Instance, MachineFacts
-from deployments.engine.update import moves
+from deployments.engine.update import active_update
 from deployments.ensemble.model import Ensemble
 from deployments.lending.own_work import GuestGpus, find_blocking_guest_gpus
 from deployments.lending.services import reclaim_gpus
@@ -47,7 +47,7 @@ from deployments.placement.choice import decide_round, to_priced_bids, to_remote
 from deployments.placement.commit import commit_placement
 from deployments.queue.services import queue
 from deployments.remote.services.parts import open_remote_parts
-from deployments.results.capacity import find_full_store_reason
+from deployments.results.retention import find_full_store_reason
 from deployments.rules.events import EventKind
 from deployments.rules.failures import PLACE_LOST
 from deployments.rules.machines import add_overall_reasons
@@ -202,7 +202,7 @@ class Bidder:
             ensemble = narrow_ensemble_nodes(ensemble, action.names, unpinned)
         ensemble = pin_to_machines(ensemble, action.names, action.machines)
         if facts.move is not None:
-            ensemble = moves.constrain_for_move(
+            ensemble = active_update.constrain_for_move(
                 ensemble, deployment.updates.get(pk=deployment.update_id or 0)
             )
         elif facts.update is None and facts.awaiting_resume:

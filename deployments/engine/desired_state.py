@@ -21,19 +21,21 @@ from deployments.addresses.publishing import reclaim_publications
 from deployments.allocations.services.wakeups import wake_nodes
 from deployments.arrays.task_deployments import require_not_array_task
 from deployments.bids.services.predecessors import list_pending_predecessors
-from deployments.chains.restarts import renew_deployment_waits
 from deployments.chains.visibility import hide_predecessors_in_refusals
-from deployments.chains.waits import build_waiting_reason, unmount_results
+from deployments.chains.waits import build_waiting_reason, renew_deployment_waits, unmount_results
 from deployments.engine import instances
 from deployments.engine.advance import advance_without_bids
 from deployments.ensemble.graph import list_intermediate_tasks
-from deployments.ensemble.groups import include_group_replicas
 from deployments.ensemble.model import AllocationType
+from deployments.ensemble.replica_expansion import include_group_replicas
 from deployments.models import Allocation, Deployment
 from deployments.models.allocation import build_desired_reason_columns
 from deployments.queue.services.queue import require_queue_capacity
-from deployments.results.arrival import require_arrived_results, require_no_held_results
-from deployments.results.checkpoints import discard_results_for_start
+from deployments.results.checkpoints import (
+    discard_results_for_start,
+    require_arrived_results,
+    require_no_held_results,
+)
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.rules.references import NameOwners

@@ -8,7 +8,7 @@ from capabilities.config.numbers import NUMBERS
 from deployments.engine import plan
 from deployments.engine.facts import DeploymentFacts, RoundFailed, RoundPending
 from deployments.engine.subjects import Instance, MoveFacts, PartFacts, UpdateFacts
-from deployments.remote.rules.parts import derive_requested_part_state, starts_new_work
+from deployments.remote.rules import derive_requested_part_state, starts_new_work
 from deployments.rules.failures import Cause
 from deployments.rules.recovery_stages import RecoveryStage
 from deployments.rules.states import (

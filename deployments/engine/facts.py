@@ -21,9 +21,9 @@ from deployments.engine.subjects import (
     Predecessor,
     UpdateFacts,
 )
-from deployments.ensemble.groups import collect_replica_groups
 from deployments.ensemble.model import AllocationType, UpdateSpec
-from deployments.remote.rules.offline import Absence
+from deployments.ensemble.replica_expansion import collect_replica_groups
+from deployments.remote.rules import Absence
 from deployments.rules.failures import Cause
 from deployments.rules.limit_hints import NO_SERIES, Series
 from deployments.rules.reasons import ReasonLine

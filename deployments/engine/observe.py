@@ -24,19 +24,17 @@ from deployments.allocations.services.health import load_non_blocking_allocation
 from deployments.allocations.services.uptime import find_worst_problem
 from deployments.backups.recovery_progress import load_recoveries
 from deployments.backups.recovery_selectors import is_node_gone
-from deployments.bids.services.failed_starts import list_failed_starts
-from deployments.bids.services.largest_offer import load_largest_offer
+from deployments.bids.services.constraints import list_failed_starts
+from deployments.bids.services.rounds import load_largest_offer
 from deployments.engine.facts import BiddingState, DeploymentFacts, DeploymentProblem, RoundOpen
-from deployments.engine.rules import restores
+from deployments.engine.rules import losses
 from deployments.engine.subjects import Instance, JobFacts, MachineFacts, PartFacts, Predecessor
 from deployments.engine.update.active_update import find_last_move_time, load_update_facts
 from deployments.lending.pauses import find_evicting_pauses
 from deployments.machines.selectors import find_offline_sleeper
 from deployments.models import EXPECTED_TO_RUN, Deployment
 from deployments.queue.services.queue import explain_lost_permission
-from deployments.remote.rules.leases import LOST_TIMEOUT
-from deployments.remote.rules.offline import explain_wait, find_pause_reason
-from deployments.remote.rules.parts import parse_refusal_reasons
+from deployments.remote.rules import LOST_TIMEOUT, explain_wait, find_pause_reason, parse_refusal_reasons
 from deployments.rules.failures import (
     ENDED_BY_PROVIDER,
     GIVEN_BACK,
@@ -61,7 +59,7 @@ from deployments.rules.versions import DesiredAllocation
 from deployments.services.deadlines import explain_stall_after_restart, list_worker_restarts
 from deployments.services.timeline import load_last_start_time
 from deployments.statements.absences import SiteAgreementEnded, SiteSilentTooLong
-from deployments.statements.launch import UnreadableFile
+from deployments.statements.steps import UnreadableFile
 from deployments.versions.selectors import (
     load_scaled_allocations,
     load_sleep_timeout_s,
@@ -177,7 +175,7 @@ def _build_facts(
         facts = replace(facts, offline_reason=explain_wait(sleeper.instance.node.name, sleeper.absence, now))
     if facts.groups and any(instance.status is AllocationStatus.FAILED for instance in instances):
         facts = replace(facts, group_failures=_load_group_failures(deployment, facts))
-    if targets := restores.map_restore_targets(facts):
+    if targets := losses.map_restore_targets(facts):
         facts = replace(facts, recoveries=load_recoveries(deployment, targets, now))
     # An instance may go missing again within this step.
     placing = facts.missing or facts.status is Status.UPDATING or facts.redundant

@@ -1,4 +1,4 @@
-"""The provider's side: stores an orchestrator's request as a job's desired state, and reconciles the job."""
+"""The provider's side of the engine: stores what an orchestrator requests, reconciles jobs, and resumes them."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
@@ -8,33 +8,37 @@ from django.db.models import F, QuerySet
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.statements import PlainText
 from deployments.allocations.services.lifecycle import request_instances_stop
 from deployments.engine import admission, instances
 from deployments.engine.advance import advance_without_bids, lock_deployment
 from deployments.ensemble.parse import parse_ensemble_document
 from deployments.models import Allocation, Deployment, Job
-from deployments.networks.provider import accept_network_plan
+from deployments.models.allocation import AWAITS_RESUME
+from deployments.networks.services import accept_network_plan
 from deployments.placement.commit import extend_commits, lock_for_commits
 from deployments.remote.messages import (
     PartHeader,
     PartRequest,
     WantedInstance,
 )
-from deployments.remote.rules.desired_state import (
+from deployments.remote.rules import (
     DESIRED_ORDER,
     merge_received_desired,
     needs_another_attempt,
 )
 from deployments.remote.services import jobs
+from deployments.remote.services.bids import require_would_bid
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.rules.failures import Cause
 from deployments.rules.pins import dump_pins
-from deployments.rules.states import ALLOCATION_TERMINAL, Desired
+from deployments.rules.states import ALLOCATION_TERMINAL, UPDATING, Desired
 from deployments.services.stop import request_deployment_stop
 from deployments.services.timeline import record_timeline_event
-from deployments.statements.launch import RestartRefused
+from deployments.statements.pauses import MachineFreeAgain
 from deployments.statements.requests import AskedForBy, EndedByManagingSite
+from deployments.statements.steps import RestartRefused
 
 
 def accept_part_request(invoker: Identity, request: PartRequest, now: datetime) -> Deployment:
@@ -163,7 +167,7 @@ def _apply_desired_states(
     if Desired.RETIRE in changes:
         admission.recompute_job_demand(deployment)
     _restart_instances(invoker, deployment, request, to_restart, now)
-    # Only a message that starts something gives a lease: see `deployments.remote.rules.leases`.
+    # Only a message that starts something gives a lease: see `deployments.remote.rules`.
     if to_restart or changes.keys() & states.WANTED:
         Job.objects.filter(pk=deployment.pk).update(confirmed_at=now, lease_s=request.lease_s)
     return set(rows)
@@ -222,3 +226,47 @@ def _restart_instances(
         chosen.update(attempt=F("attempt") + 1, status=failed, reason=Cause.REFUSED, detail=refusal.detail)
         event = RestartRefused(tuple(row.name for row in ended), refusal.detail[:1000])
         record_timeline_event(deployment, EventKind.ALLOCATION, event)
+
+
+def list_jobs_awaiting_resume() -> list[str]:
+    """Return the jobs of other sites that have an instance to resume, the oldest first."""
+    jobs = (
+        _select_awaiting_instances().order_by("deployment__created_at").values_list("deployment", flat=True)
+    )
+    return list(dict.fromkeys(jobs))
+
+
+def resume_evicted_job(deployment_id: str, now: datetime) -> None:
+    """Start a job's evicted instances again, if this site would bid for them now. Otherwise the next sweep tries."""
+    awaiting = _select_awaiting_instances().filter(deployment=deployment_id).select_related("node")
+    try:
+        # A pause lasts for hours, so check it without the locks, which hold up all other commits.
+        for row in awaiting.all():
+            require_would_bid(row.owner, row.deployment, [row])
+    except Refusal:
+        return
+    with transaction.atomic():
+        if (deployment := lock_deployment(deployment_id)) is None:
+            return
+        # The engine ends the wait of a job whose offline limit, budget share or contract is over.
+        advance_without_bids(deployment)
+        if not (rows := list(awaiting.all())):
+            return
+        lock_for_commits([deployment])
+        try:
+            with transaction.atomic():
+                admission.restart_ended_instances(deployment, rows, MachineFreeAgain(), now)
+        except Refusal as refusal:
+            if refusal.code == Cause.RESULTS_INCOMPLETE:  # waiting cannot fix that
+                request_deployment_stop(deployment, PlainText(refusal.detail), failed=True)
+            return
+        advance_without_bids(deployment)
+
+
+def _select_awaiting_instances() -> QuerySet[Allocation]:
+    return Allocation.objects.filter(
+        AWAITS_RESUME,
+        status__in=ALLOCATION_TERMINAL,
+        deployment__status=UPDATING,
+        deployment__desired=Desired.RUN,
+    ).exclude(deployment__site="")

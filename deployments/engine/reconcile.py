@@ -16,9 +16,7 @@ from deployments.engine.rules import (
     losses,
     parts,
     placement,
-    relocation,
     replica_groups,
-    restores,
     retirement,
     standby,
     startup,
@@ -41,7 +39,7 @@ ORCHESTRATOR_RULES: Final[tuple[EngineRule, ...]] = (
     replica_groups.restart_or_stop_failed_groups,  # A group ends when one of its replicas does.
     termination.fail_launch,  # An instance failed, the deadline passed, or placement failed.
     updates.abort_failing_update,  # The same causes roll an update back.
-    relocation.start_move_on_notice,  # The owners of a machine will reclaim it soon.
+    updates.start_move_on_notice,  # The owners of a machine will reclaim it soon.
     # 2. Retire the instances that have to go.
     retirement.undo_refused_round,  # A site refused to commit its bid.
     retirement.retry_broken_launch,  # A site was lost before everything ran.
@@ -50,17 +48,17 @@ ORCHESTRATOR_RULES: Final[tuple[EngineRule, ...]] = (
     retirement.retire_displaced,  # It was lost or given back, and may move.
     retirement.retire_unresumable,  # It should start again, but cannot on its old machine.
     retirement.retire_superseded,  # It is new, and no longer needed.
-    restores.abandon_restores,  # It waits for restores that have failed or are no longer needed.
+    losses.abandon_restores,  # It waits for restores that have failed or are no longer needed.
     retirement.retire_blocking_instances,  # Its successor is prepared, and cannot run beside it.
-    relocation.abandon_offline_jobs,  # It is retired, and its owner does not wait for its machine.
+    updates.abandon_offline_jobs,  # It is retired, and its owner does not wait for its machine.
     startup.switch_to_successors,  # Its successor has run beside it, and is up.
     retirement.drop_removed_allocations,  # The new version is up, and does not include it.
     retirement.retire_left_behind,  # An ensemble node moves as a whole.
     replica_groups.retire_incomplete_groups,  # So does a group.
     # 3. Start instances. A new one reserves capacity, stands by while another blocks it, and then runs.
     startup.resume_ended_instances,
-    relocation.advance_volume_copy,
-    restores.advance_restores,
+    updates.advance_volume_copy,
+    losses.advance_restores,
     startup.promote_new_instances,
     startup.start_local_instances,
     parts.lift_leases,

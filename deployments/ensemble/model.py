@@ -21,7 +21,6 @@ from deployments.ensemble.fields.allocations import (
     AllocationType,
     KeySpec,
 )
-from deployments.ensemble.fields.autoscale import AutoscaleSpec
 from deployments.ensemble.fields.backup import BackupSpec
 from deployments.ensemble.fields.healthcheck import (
     END,
@@ -39,11 +38,18 @@ from deployments.ensemble.fields.lifetime import (
     Timing,
 )
 from deployments.ensemble.fields.nodes import REDEPLOY, LocationSpec, NodeSpec, PortSpec
+from deployments.ensemble.fields.policies import (
+    CONTINUE,
+    PAUSE,
+    START_FIRST,
+    STOP_FIRST,
+    AutoscaleSpec,
+    UpdateSpec,
+)
 from deployments.ensemble.fields.reader import FieldReader
 from deployments.ensemble.fields.records import FieldType, Spec, declare_field
 from deployments.ensemble.fields.resources import ResourceSpec
 from deployments.ensemble.fields.root_fields import ContractSpec, EdgeSpec, SupervisorSpec
-from deployments.ensemble.fields.updates import CONTINUE, PAUSE, START_FIRST, STOP_FIRST, UpdateSpec
 from deployments.ensemble.fields.volumes import VolumeSpec
 from deployments.ensemble.names import LABEL, NODE_NAME
 

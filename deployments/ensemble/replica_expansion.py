@@ -1,4 +1,4 @@
-"""Turn an allocation with `replicas` into its copies: `web` becomes `web-1` and `web-2`.
+"""Turn an allocation with `replicas` into its copies, which know their ranks and each other if they are a group.
 
 Everything after the parser sees only copies. Whatever named the service names them: `depends_on`, supervisors, nodes
 and ports. A copy may also have the name of its service, so that a service which grows keeps its instance.
@@ -11,7 +11,7 @@ from dataclasses import replace
 from itertools import count, islice
 from typing import Final
 
-from deployments.ensemble.groups import assign_group_ranks
+from capabilities.rules.variables import drop_variables
 from deployments.ensemble.model import (
     START_FIRST,
     AllocationSpec,
@@ -33,6 +33,9 @@ _NUMBER: Final = re.compile(r"-([0-9]+)$")
 
 # The allocations that take the place of each allocation. One that is not listed stays.
 ReplacementNames = Mapping[str, Sequence[str]]
+
+RANK, SIZE, FIRST, HOSTS = "DMS_RANK", "DMS_GROUP_SIZE", "DMS_GROUP_FIRST", "DMS_GROUP_HOSTS"
+VARIABLES: Final = frozenset({RANK, SIZE, FIRST, HOSTS})
 
 
 def expand_replicas(written: Ensemble) -> Ensemble:
@@ -266,3 +269,39 @@ def _restrict_node(node: NodeSpec, names: Sequence[str]) -> NodeSpec:
     ports = tuple(port for name in names for port in node.ports_by_allocation.get(name, ()))
     same = len(names) == len(node.allocations)
     return node if same else replace(node, allocations=tuple(names), ports=ports)
+
+
+def collect_replica_groups(specs: Iterable[AllocationSpec]) -> dict[str, list[AllocationSpec]]:
+    """Return the copies of each group, by rank."""
+    groups: dict[str, list[AllocationSpec]] = {}
+    for spec in specs:
+        if spec.group:
+            groups.setdefault(spec.service, []).append(spec)
+    return groups
+
+
+def include_group_replicas(ensemble: Ensemble, names: Iterable[str]) -> set[str]:
+    """Return these allocations, and all copies that are in a group with one of them."""
+    included = set(names)
+    for replicas in collect_replica_groups(ensemble.allocations.values()).values():
+        if any(replica.name in included for replica in replicas):
+            included.update(replica.name for replica in replicas)
+    return included
+
+
+def assign_group_ranks(replicas: Sequence[AllocationSpec]) -> list[AllocationSpec]:
+    """Return all copies of a group with their variables.
+
+    These are a part of what a copy runs, so a group of another size is replaced as a whole.
+    """
+    hosts = [replica.dns_name for replica in replicas]
+    common = {SIZE: str(len(hosts)), FIRST: "".join(hosts[:1]), HOSTS: ",".join(hosts)}
+    return [
+        _set_group_variables(replica, {RANK: str(rank)} | common) for rank, replica in enumerate(replicas)
+    ]
+
+
+def _set_group_variables(replica: AllocationSpec, values: Mapping[str, str]) -> AllocationSpec:
+    own = drop_variables(replica.workload.environment, VARIABLES)
+    environment = (*own, *(f"{name}={value}" for name, value in values.items()))
+    return replace(replica, workload=replace(replica.workload, environment=environment))

@@ -1,4 +1,4 @@
-"""The secrets that a workload names, and their values in its place.
+"""The secrets that a workload names, their values in its place, and whether an ensemble has private data.
 
 An execution names secrets in `secret_environment` (`KEY=..${secret:NAME}..`), in `files`, in `registry_login` and
 in its `build`. This is the form in which an ensemble is stored and travels. Only the node that starts the container
@@ -7,7 +7,7 @@ fills in the values.
 
 import base64
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -25,6 +25,15 @@ REFERENCE_FIELD: Final = "secret"
 # As with Docker's own secrets: every user of the container can read the file, and nobody outside.
 FILE_MODE: Final = "0444"
 NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,99}")
+
+
+# Passwords from a compose file's `.env` arrive as plain variables and arguments, and are known only by their looks.
+_CREDENTIAL_NAME: Final = re.compile("pass|pwd|secret|token|key|credential|auth", re.IGNORECASE)
+# An option or an assignment, such as `--requirepass x` or `PGPASSWORD=x`.
+_CREDENTIAL_ARGUMENT: Final = re.compile(
+    rf"(?<![\w-])(?=[\w-]*?(?:{_CREDENTIAL_NAME.pattern}))(?:-[\w-]+[= ]|[\w-]+=)\S", re.IGNORECASE
+)
+_URL_WITH_LOGIN: Final = re.compile(r"://[^\s/@]+@")
 
 
 def list_workload_secrets(workload: Workload) -> set[str]:
@@ -138,3 +147,44 @@ def _inject_file_secret(file: FileSpec, values: Mapping[str, bytes]) -> FileSpec
 
 def _encode_base64(value: bytes) -> str:
     return base64.b64encode(value).decode()
+
+
+def has_private_data(ensemble: Ensemble) -> bool:
+    """Return whether the ensemble has secrets, registry logins or files."""
+    return any(_has_credentials(spec) or _has_files(spec) for spec in ensemble.allocations.values())
+
+
+def _has_credentials(spec: AllocationSpec) -> bool:
+    workload = spec.workload
+    return bool(
+        list_allocation_secrets(spec)
+        or workload.registry_login
+        or spec.keys
+        or any(map(_is_credential_variable, workload.environment))
+        or any(_URL_WITH_LOGIN.search(file.url) for file in workload.files)
+        or _is_credential_command((*(workload.entrypoint or ()), *workload.cmd))
+        or (spec.healthcheck and _is_credential_command(spec.healthcheck.exec))
+    )
+
+
+def _is_credential_command(words: Iterable[str]) -> bool:
+    command = " ".join(words)
+    return bool(_CREDENTIAL_ARGUMENT.search(command) or _URL_WITH_LOGIN.search(command))
+
+
+def _is_credential_variable(entry: str) -> bool:
+    name, _, value = entry.partition("=")
+    return bool(value and (_CREDENTIAL_NAME.search(name) or _URL_WITH_LOGIN.search(value)))
+
+
+def _has_files(spec: AllocationSpec) -> bool:
+    workload = spec.workload
+    return bool(
+        any(not file.url for file in workload.files)
+        or workload.build
+        or workload.user_data
+        or workload.mmds_message
+        or workload.unnamed_volumes
+        or spec.volumes
+        or spec.provision
+    )

@@ -8,7 +8,7 @@ from rest_framework import serializers, viewsets
 from capabilities.caller import get_caller_identity
 from deployments.models import ExecSession
 from deployments.selectors import exec_sessions_visible_to
-from deployments.sharing.values import may_read_exec_arguments
+from deployments.sharing.checks import may_read_exec_arguments
 from node.machines.api import AllocationId
 
 

@@ -18,9 +18,9 @@ from deployments.one_offs.rules import RUN
 from deployments.results.copies import find_offline_results
 from deployments.rules import states
 from deployments.rules.sharing import Level
-from deployments.secrets.reveal import GeneratedSecrets
+from deployments.secrets.generated import GeneratedSecrets
 from deployments.selectors import deployment_get, get_allocation
-from deployments.shells.opening import is_open_to_shell, open_job_shell
+from deployments.shells.services import is_open_to_shell, open_job_shell
 from deployments.sleep.services import wake_and_require_running
 from deployments.worker_interfaces import ExecCommand
 from node.actors.dispatch import audit_invocation, build_unauthorized_refusal

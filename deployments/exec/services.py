@@ -1,14 +1,17 @@
-"""Exec sessions in the database: issues their tickets, opens each one once, and records its end in the audit log.
+"""Opens and ends exec sessions, remembers ssh logins, and checks whether they may go on.
 
 Work on the files of an allocation or a volume is such a session, too.
 """
 
 import secrets
+from collections.abc import Iterable
+from dataclasses import replace
 from datetime import datetime, timedelta
+from typing import Final
 from uuid import UUID
 
 from django.db import transaction
-from django.db.models import Q, QuerySet
+from django.db.models import F, Q, QuerySet
 from django.utils import timezone
 
 from capabilities.audit.rules import mask_env_values
@@ -19,17 +22,25 @@ from capabilities.rules.legacy_text import SESSION_END_PREFIX
 from capabilities.rules.refusal import Reason, Refusal
 from capabilities.rules.statements import Statement
 from capabilities.rules.supplies import Supply
-from capabilities.services import record_audit_entry
+from capabilities.services import get_api_token_key, record_audit_entry
 from deployments.addresses.rules import hash_access_secret
 from deployments.browse.rules import CHANGING, LISTING, POLLED, describe_file_action
-from deployments.exec.rules import AUDIT_CHARS, describe_session_end, format_command_line
-from deployments.models import Allocation, ExecSession
+from deployments.exec.rules import AUDIT_CHARS, SshCommand, describe_session_end, format_command_line
+from deployments.exec.selectors import AllocationEndedError, find_stop_reason
+from deployments.models import Allocation, ExecSession, SshLogin
+from deployments.rules import states
 from deployments.rules.events import EventKind
+from deployments.rules.paths import build_allocation_path
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
+from deployments.sharing.checks import find_allocation_refusal
 from deployments.statements.access import CommandExecuted, FilesChanged, InputAttached
+from deployments.volumes.selectors import find_volume_refusal
+from deployments.volumes.site_selectors import find_hosted_volume_refusal
 from deployments.worker_interfaces import ExecCommand
 from node.machines.rules.instances import to_public_allocation_id
 from node.models import Volume
+from node.peers.exclusions import describe_block
+from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
 EXEC = "/dms/node/allocation/exec"
 # Another process may open the session. Until then its row has the values of variables encrypted, behind this word.
@@ -41,6 +52,8 @@ SESSIONS = Supply(
     "too_many_sessions",
     "close a terminal, or try again later",
 )
+
+END_REVOKED: Final = "workers.tasks.streams.ssh_logins"
 
 
 def create_exec_session(
@@ -277,3 +290,73 @@ def prune_exec_sessions(now: datetime) -> int:
     old = Q(ended_at__lt=now - timedelta(seconds=NUMBERS.event_retention_s))
     unused = Q(opened_at=None, expires_at__lt=now - timedelta(seconds=NUMBERS.exec_lost_s))
     return ExecSession.objects.filter(old | unused).delete()[0]
+
+
+def find_exec_refusal(identity: Identity, session: ExecSession) -> Refusal | None:
+    """Return why the session may not continue, or None."""
+    allocation = session.allocation
+    if allocation is None:
+        refused = find_hosted_volume_refusal if session.source == "peer" else find_volume_refusal
+        return refused(identity, session.volume_id or 0)
+    path = build_allocation_path(allocation.deployment_id, "exec") if session.source == "peer" else EXEC
+    if refusal := find_allocation_refusal(identity, allocation.pk, path):
+        return refusal
+    reads = session.files and session.files not in CHANGING
+    allowed = (Allocation.Status.RUNNING, *(states.ALLOCATION_TERMINAL if reads else ()))
+    same = Allocation.objects.filter(pk=allocation.pk, status__in=allowed, execution_id=session.execution_id)
+    if not same.exists():
+        return AllocationEndedError(find_stop_reason(session))
+    return None
+
+
+def is_ssh_login_revoked(login: SshLogin) -> bool:
+    """Say whether the processes of a login have to end. A token that has merely expired ends none."""
+    unrevoked = SshLogin.objects.filter(pk=login.pk, revoked=False).exclude(owner__user__is_active=False)
+    if not unrevoked.exists() or (login.from_peer and describe_block(login.owner.did)):
+        return True
+    path = build_allocation_path(login.allocation.deployment_id, "exec") if login.from_peer else EXEC
+    return find_allocation_refusal(login.owner, login.allocation_id, path) is not None
+
+
+def remember_ssh_login(session: ExecSession, caller: Identity) -> SshLogin | None:
+    """Return the login to which a session belongs, or None if it is no ssh session."""
+    if session.allocation is None or session.files or session.attach or not SshCommand.parse(session.command):
+        return None
+    fields = {
+        "allocation": session.allocation,
+        "execution_id": session.execution_id,
+        "owner": session.owner,
+        "from_peer": session.source == "peer",
+        "token_key": get_api_token_key(caller),
+        "user": session.user,
+        "revoked": False,
+    }
+    # Two first sessions at once make two rows, which is harmless.
+    return SshLogin.objects.filter(**fields).first() or SshLogin.objects.create(**fields)
+
+
+def mark_command(command: ExecCommand, login: SshLogin) -> ExecCommand:
+    """Return an ssh command with the variable by which the processes of its login are found."""
+    ssh = command.ssh
+    assert ssh is not None
+    # Virtual machines refuse ssh, so they have no processes to find.
+    variables = {**ssh.variables, login.marker: "1"} if login.allocation.abilities.reaches_inside else {}
+    return replace(command, argv=replace(ssh, variables=variables).argv)
+
+
+def recheck_ssh_logins(user_ids: Iterable[int]) -> None:
+    """Have a worker check the logins after the commit, because the rights of these accounts have changed."""
+    if SshLogin.objects.filter(owner__user__in=user_ids).exists():
+        enqueue_on_commit(END_REVOKED, queue=NETWORK_QUEUE)
+
+
+def revoke_ssh_logins(token_keys: Iterable[str]) -> None:
+    """Mark the logins of API tokens as revoked."""
+    SshLogin.objects.filter(token_key__in=token_keys).update(revoked=True)
+
+
+def forget_ended_ssh_logins() -> None:
+    """Delete the logins whose processes have ended together with the allocation's attempt."""
+    running = Q(allocation__status=Allocation.Status.RUNNING, allocation__execution_id=F("execution_id"))
+    if ended := list(SshLogin.objects.exclude(running).values_list("pk", flat=True)):
+        SshLogin.objects.filter(pk__in=ended).delete()

@@ -7,7 +7,7 @@ from typing import Final
 
 from capabilities.rules.hosts import is_public
 from capabilities.rules.variables import parse_variables
-from node.firewall.rules.egress import Egress, FirewallOpening, Reach
+from node.firewall.rules.policy import Egress, FirewallOpening, Reach
 from node.machines.rules.ports import PortRange
 
 OPENINGS_MAX: Final = 256

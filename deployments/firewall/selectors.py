@@ -21,10 +21,15 @@ from deployments.firewall.rules import (
 from deployments.models import Allocation, Deployment, Router
 from deployments.rules.states import ALLOCATION_TERMINAL
 from deployments.versions.selectors import find_readable_ensemble
-from node.firewall.addresses import is_local_interface_address, list_gateways, resolve_host_cached
-from node.firewall.rules.egress import Egress, FirewallOpening, Reach
-from node.firewall.rules.policy import EgressRule, resolve_egress
-from node.firewall.selectors import get_firewall_status, load_firewall_rules, resolve_rule_subject
+from node.firewall.rules.policy import Egress, EgressRule, FirewallOpening, Reach, resolve_egress
+from node.firewall.selectors import (
+    get_firewall_status,
+    is_local_interface_address,
+    list_gateways,
+    load_firewall_rules,
+    resolve_host_cached,
+    resolve_rule_subject,
+)
 from node.machines.services.ports import get_default_port_range
 from node.models import Node, Peer
 

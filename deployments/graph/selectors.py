@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from deployments.graph.rules.labels import derive_ensemble_node_state
+from deployments.graph.rules import derive_ensemble_node_state
 from deployments.models import Allocation, Deployment
 from deployments.rules.links import LinkMeasure, read_bandwidth_kbps
 from node.graph.rules import ENSEMBLE_NODE, Edge, Graph, Vertex

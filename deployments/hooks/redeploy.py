@@ -1,14 +1,16 @@
-"""Applies a deployment once for all calls of its hook that wait.
+"""Applies a deployment with its newest commits and images, once for all calls of its hook that wait.
 
 A call is settled in the transaction that stores its version, so a killed worker leaves it for the next try. Calls that
 arrive during a try wait for another one, because the try may have fetched before their commit.
 """
 
+from collections.abc import Mapping
+from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final
 
 from django.db import transaction
-from django.db.models import F, QuerySet
+from django.db.models import F, Q, QuerySet
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
@@ -18,8 +20,14 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.statements import PlainText, Statement
 from capabilities.services import record_audit_entry
 from capabilities.statement_columns import build_reason_columns
-from deployments.hooks.next_version import build_hook_change, find_rolled_back_version
-from deployments.hooks.selectors import HELD, find_hook_refusal
+from deployments.ensemble.model import AllocationSpec, Ensemble
+from deployments.formats.repository import Repository
+from deployments.hooks.selectors import (
+    HELD,
+    find_hook_refusal,
+    format_hook_renewal_hint,
+    map_repository_origins,
+)
 from deployments.hooks.statements import (
     HookCallApplied,
     HookTriesUsedUp,
@@ -28,12 +36,21 @@ from deployments.hooks.statements import (
 )
 from deployments.models import Hook, HookCall
 from deployments.rules import states
+from deployments.secrets.services import add_git_login
 from deployments.services.timeline import broadcast_deployment_change, build_deployment_path
+from deployments.submission.version_changes import ChangeTriggers
 from deployments.updates.preview import require_change_price_approval
 from deployments.updates.selectors import UPDATE
-from deployments.updates.services import apply_version_change, lock_existing_deployment
-from node.notices.rules.causes import fingerprint_errors
-from node.notices.rules.kinds import Kind
+from deployments.updates.services import (
+    VersionChange,
+    apply_version_change,
+    build_version_change,
+    lock_existing_deployment,
+)
+from deployments.uploads.services import fetch_git_repository
+from deployments.versions.selectors import load_version_ensemble
+from deployments.worker_interfaces import FetchedCommit
+from node.notices.rules import Kind, fingerprint_errors
 from node.notices.services import mark_causes_resolved_except, notify_person
 from node.workers.stopping import Interrupted
 
@@ -151,3 +168,73 @@ def _audit(hook: Hook, call: HookCall, outcome: str, reason: str = "") -> None:
         remote_addr=call.remote_addr,
         request={"EnsembleID": hook.deployment_id, "Note": call.event},
     )
+
+
+def build_hook_change(hook: Hook) -> tuple[VersionChange, list[str]]:
+    """Return the change, and the commits of its repositories. Raise Refusal if a server does not answer.
+
+    It begins with the stored ensemble, because the text lacks what the site has added, such as a limit of time.
+    """
+    deployment = hook.deployment
+    fetched = {
+        old: _fetch_repository(hook, origin) for old, origin in map_repository_origins(deployment).items()
+    }
+    digests = {old: new.bundle.digest for old, new in fetched.items()}
+    source, wanted = deployment.source, load_version_ensemble(deployment.version_id)
+    for old, new in digests.items():
+        source = source.replace(old, new)
+    specs = {name: _refresh_allocation(spec, source, digests) for name, spec in wanted.allocations.items()}
+    triggers = ChangeTriggers.TAGS if hook.pull else ChangeTriggers.SECRETS
+    change = build_version_change(
+        deployment, hook.maker, replace(wanted, allocations=specs), source=source, triggers=triggers
+    )
+    return change, list(dict.fromkeys(checkout.commit for checkout in fetched.values()))
+
+
+def find_rolled_back_version(change: VersionChange) -> int | None:
+    """Return a version that somebody has rolled back, if the change would bring its files or images again."""
+    deployment = change.deployment
+    versions = deployment.versions.order_by("-number")
+    new = _collect_digests(change.ensemble) - _collect_digests(load_version_ensemble(deployment.version_id))
+    abandoned = Q(pk__in=[])
+    for number, restored in versions.exclude(restores=None).values_list("number", "restores") if new else ():
+        abandoned |= Q(number__gt=restored, number__lt=number)
+    rows = versions.filter(abandoned).values_list("pk", "number")
+    return next(
+        (number for key, number in rows if not new.isdisjoint(_collect_digests(load_version_ensemble(key)))),
+        None,
+    )
+
+
+def _collect_digests(ensemble: Ensemble) -> set[str]:
+    """Return the digests of an ensemble's folders, and of the images that it names by theirs."""
+    workloads = [spec.workload for spec in ensemble.allocations.values()]
+    pins = {workload.image.partition("@")[2] for workload in workloads} - {""}
+    return pins.union(*(workload.bundles for workload in workloads))
+
+
+def _fetch_repository(hook: Hook, origin: Repository) -> FetchedCommit:
+    """Fetch a repository. Colleagues may write any origin into a version, so only known ones get the maker's login."""
+    private = add_git_login(hook.maker, origin)
+    if origin.address in hook.repositories or not private.login:
+        return fetch_git_repository(hook.maker, private)
+    try:
+        return fetch_git_repository(hook.maker, origin)
+    except Refusal as refusal:
+        detail = f"{refusal.detail}; the hook is older than this address, and uses no login for it"
+        raise Refusal(
+            refusal.code, detail, status=refusal.status, hint=format_hook_renewal_hint(hook.deployment)
+        ) from None
+
+
+def _refresh_allocation(spec: AllocationSpec, source: str, digests: Mapping[str, str]) -> AllocationSpec:
+    """Return an allocation with the new files, and with its tag in place of an image that the site has pinned."""
+    workload, build = spec.workload, spec.workload.build
+    tag, _, pin = workload.image.partition("@")
+    workload = replace(
+        workload,
+        image=tag if pin and pin not in source else workload.image,
+        files=tuple(replace(file, bundle=digests.get(file.bundle, file.bundle)) for file in workload.files),
+        build=build and replace(build, context=digests.get(build.context, build.context)),
+    )
+    return replace(spec, workload=workload)

@@ -1,14 +1,21 @@
-"""The address of a hook. Its secret is the only login, and its answers are for programs."""
+"""The address of a hook, whose secret is the only login, and the form that creates, renews and removes it."""
 
+from django.contrib import messages
+from django.contrib.auth.decorators import login_required
 from django.http import HttpRequest, HttpResponse, JsonResponse
+from django.shortcuts import redirect
 from django.utils import timezone
 from django.views.decorators.cache import never_cache
 from django.views.decorators.csrf import csrf_exempt
+from django.views.decorators.http import require_http_methods
 
 from capabilities.caller import get_caller_address
 from capabilities.rules.refusal import Refusal
-from deployments.hooks.calls import accept_hook_call, get_hook_by_secret
 from deployments.hooks.rules import parse_hook_event
+from deployments.hooks.selectors import HOOK
+from deployments.hooks.services import accept_hook_call, get_hook_by_secret
+from deployments.pages.tabs.views import load_deployment_header, show_settings
+from node.pages.requests import flash_refusals, invoke_as_user
 
 
 @csrf_exempt
@@ -34,3 +41,22 @@ def receive_hook_call(request: HttpRequest, secret: str) -> HttpResponse:
 def _build_problem_response(refusal: Refusal, headers: dict[str, str]) -> JsonResponse:
     kind = "application/problem+json"
     return JsonResponse(refusal.to_problem(), status=refusal.status, content_type=kind, headers=headers)
+
+
+@never_cache
+@require_http_methods(["GET", "HEAD", "POST"])
+@login_required
+def hook_set(request: HttpRequest, pk: str) -> HttpResponse:
+    """Show a new address in the answer itself, so that no session stores it. That page stays live by a GET."""
+    head, act = load_deployment_header(request, pk, "settings"), request.POST.get("act")
+    if request.method != "POST":
+        return show_settings(head)
+    with flash_refusals(request):
+        if act == "remove":
+            invoke_as_user(request, f"{HOOK}/remove", {"ID": pk})
+            messages.info(request, "The hook is removed.")
+        else:
+            payload = {"ID": pk, "Pull": "pull" in request.POST, "Workflow": request.POST.get("workflow")}
+            response = invoke_as_user(request, f"{HOOK}/{'renew' if act == 'renew' else 'new'}", payload)
+            return show_settings(head, request.build_absolute_uri(response["Site"] + response["Path"]))
+    return redirect("deployment-settings", pk=pk)

@@ -2,8 +2,11 @@
 
 from datetime import timedelta
 
+from django.db import transaction
+
+from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from deployments.lending.caches import clear_guest_caches
+from deployments.lending.disk import ON_OWN_MACHINES
 from deployments.lending.leftovers import (
     describe_leftovers,
     remove_leftovers,
@@ -20,10 +23,14 @@ from deployments.lending.messages import (
 )
 from deployments.lending.selectors import load_lending_status
 from deployments.lending.services import pause_lending, resume_lending
+from deployments.volumes.removal import DISK_CLEANUP_TASK
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty
 from node.actors.rules.phrases import ConditionalPhrase
+from node.models import Node
 from node.selectors import node_named
+from node.volumes.services import list_caches, request_volume_deletion
+from node.wake import enqueue_on_commit, format_node_queue
 
 STATUS = "/dms/node/onboarding/lending/status"
 PAUSE = "/dms/node/onboarding/lending/pause"
@@ -89,4 +96,21 @@ def clear_caches(call: Call, request: ClearCachesRequest) -> ClearedCaches:
     return clear_guest_caches(
         site=require_guest_site(request.site) if request.site else None,
         node=node_named(request.node) if request.node else None,
+    )
+
+
+@transaction.atomic
+def clear_guest_caches(*, site: Identity | None, node: Node | None) -> ClearedCaches:
+    """Delete the caches that no job uses, optionally of one site or on one machine. The workers remove their files."""
+    caches = list_caches().filter(**ON_OWN_MACHINES).order_by("pk")
+    if site:
+        caches = caches.filter(owner=site)
+    if node:
+        caches = caches.filter(node=node)
+    cleared = [cache for cache in caches if request_volume_deletion(cache)]
+    for node_id in {cache.node_id for cache in cleared}:
+        enqueue_on_commit(DISK_CLEANUP_TASK, queue=format_node_queue(node_id))
+    return ClearedCaches(
+        cleared_bytes=sum(cache.used_bytes for cache in cleared),
+        in_use_bytes=sum(cache.used_bytes for cache in caches if cache not in cleared),
     )

@@ -9,8 +9,7 @@ from capabilities.models import Identity
 from deployments.formats.bundle import CACHES_VOLUME, COPIES_VOLUME, DATASETS_VOLUME, FILES_VOLUME
 from deployments.lending.leftovers import is_ended_site
 from deployments.lending.messages import SiteDisk
-from node.machines.services.guest_outputs import OUTPUT_BYTES
-from node.machines.services.kept_containers import list_counted_kept_containers
+from node.machines.services.disk_usage import OUTPUT_BYTES, list_counted_kept_containers
 from node.models import GuestOutput, Image, Volume
 from node.volumes.rules import EMPTY_CACHE_BYTES, JOB_CACHE_VOLUME
 

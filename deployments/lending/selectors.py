@@ -1,11 +1,11 @@
-"""Reads what runs on this site's machines for other sites, and what they have held in the last days."""
+"""Reads the work and the ports that other sites have on this site's machines, and what they have held lately."""
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, date, datetime, time, timedelta
 from uuid import UUID
 
-from django.db.models import Q, Sum
+from django.db.models import Q, QuerySet, Sum
 from django.db.models.functions import TruncDate
 from django.utils import timezone
 
@@ -13,17 +13,24 @@ from capabilities.models import Identity
 from capabilities.token.rules.chains import implies
 from deployments.bids.services.rounds import REQUEST
 from deployments.lending.disk import list_site_disks, sum_stored_bytes_by_node
-from deployments.lending.messages import Amount, LendingResponse, LentMachine, LentWork, SleepingWork
+from deployments.lending.messages import (
+    Amount,
+    GuestPort,
+    LendingResponse,
+    LentMachine,
+    LentWork,
+    SleepingWork,
+)
 from deployments.lending.pauses import list_pauses
-from deployments.lending.ports import list_guest_ports
-from deployments.models import Allocation, Deployment, Job, LendingPause, UsageHour
+from deployments.models import Allocation, Deployment, Job, LendingPause, Router, UsageHour
 from deployments.models.allocation import AWAITS_RESUME
 from deployments.models.deployment import PAUSED
 from deployments.rules import states
 from deployments.selectors import allocations_visible_to
 from deployments.usage.services import compute_uncounted_usage
+from node.machines.rules.binding import is_loopback
 from node.machines.rules.resources import Resources, sum_resource_amounts
-from node.machines.services.kept_containers import list_counted_kept_containers
+from node.machines.services.disk_usage import list_counted_kept_containers
 from node.models import Node, Onboarding, Peer, Reservation
 from node.peers.selectors.agreements import load_peer_agreements
 from node.peers.selectors.names import SiteNames
@@ -182,3 +189,51 @@ def sum_lent_core_hours(now: datetime, days: int) -> tuple[dict[date, float], di
             by_day[day] += held_ms / MS_AN_HOUR
             by_site[others[owner]] += held_ms / MS_AN_HOUR
     return by_day, dict(by_site)
+
+
+def list_guest_ports(viewer: Identity) -> list[GuestPort]:
+    """Return the ports of the guests that the viewer may see, the open ones first."""
+    guests = (
+        allocations_visible_to(viewer)
+        .filter(node__site="", owner__kind=Identity.Kind.PEER)
+        .exclude(status__in=states.ALLOCATION_TERMINAL)
+    )
+    # The replicas of a service share their ports.
+    ports = {
+        (port.id, port.machine, port.port, port.protocol, port.address): port
+        for port in (*_iter_published_ports(guests), *_iter_router_ports(guests))
+    }
+    return sorted(ports.values(), key=lambda port: (not port.open, port.machine, port.port, port.protocol))
+
+
+def _iter_published_ports(guests: QuerySet[Allocation]) -> Iterator[GuestPort]:
+    for row in guests.exclude(ports=[]).select_related("deployment", "owner", "node"):
+        for binding in row.bindings:
+            yield GuestPort(
+                id=row.deployment_id,
+                name=row.deployment.name,
+                site=str(row.owner),
+                machine=row.node.name,
+                service=row.parsed_spec.service,
+                port=binding.public,
+                protocol=binding.protocol,
+                address=binding.address,
+                open=not is_loopback(binding.address),
+            )
+
+
+def _iter_router_ports(guests: QuerySet[Allocation]) -> Iterator[GuestPort]:
+    routers = Router.objects.filter(deployment__in=guests.values("deployment"))
+    for router in routers.select_related("deployment__owner", "node"):
+        if (report := router.parsed_report) and report.endpoints:
+            yield GuestPort(
+                id=router.deployment_id,
+                name=router.deployment.name,
+                site=str(router.deployment.owner),
+                machine=router.node.name,
+                service="",
+                port=report.endpoints[0].port,
+                protocol="udp",
+                address="",
+                open=True,
+            )

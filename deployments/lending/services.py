@@ -14,7 +14,7 @@ from deployments.services.stop import ADVANCE_TASK
 from node.machines.services.hardware import record_node_event
 from node.machines.signals import capacity_freed
 from node.models import Node
-from node.statements.settings import GpuReclaimed, LendingPaused, LendingResumed
+from node.statements import GpuReclaimed, LendingPaused, LendingResumed
 from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
 # It starts the evicted jobs again.

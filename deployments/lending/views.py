@@ -35,7 +35,7 @@ from node.actors import invocation
 from node.firewall.selectors import list_firewall_statuses
 from node.models import Node, Reservation
 from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
-from node.pages.rules.columns import ColumnChart, format_day_label
+from node.pages.rules.charts import ColumnChart, format_day_label
 from node.pages.rules.formats import format_rounded_number
 from node.profile.rules.preferences import KEEP_AWAKE
 from node.selectors import host_node

@@ -3,8 +3,7 @@
 from pydantic import Field
 
 from capabilities.rules.refusal import Refusal
-from deployments.machines.drain import count_node_work, start_node_drain
-from deployments.machines.removal import remove_worker_node
+from deployments.machines.removal import count_node_work, remove_worker_node, start_node_drain
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message, OnNode
 from node.actors.rules.phrases import ConditionalPhrase

@@ -1,7 +1,7 @@
 """The notice with which a machine's owners take it back: at the end of guest hours or of a contract, or by a drain.
 
 The notice is a fact of each instance, so it reaches the orchestrator on any site. That moves the work away
-(`deployments.engine.rules.relocation`). What is still there at the end is retired (`retirement.retire_evicted`).
+(`deployments.engine.rules.updates`). What is still there at the end is retired (`retirement.retire_evicted`).
 """
 
 from dataclasses import dataclass

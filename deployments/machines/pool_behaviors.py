@@ -3,9 +3,8 @@
 from typing import Final
 
 from deployments.consent.selectors import resolve_allowed_sites
-from deployments.machines.lenders import list_lending_sites
 from deployments.machines.messages import PoolRequest, PoolResponse
-from deployments.machines.pool import build_machine_pool
+from deployments.machines.pool import build_machine_pool, list_lending_sites
 from deployments.rules.consent import Machines
 from node.actors.registry import Call, behavior
 

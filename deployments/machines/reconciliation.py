@@ -6,13 +6,13 @@ from django.db import transaction
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.statements import Statement
-from deployments.bids.services.locks import PREFIX
+from deployments.bids.services.bid_terms import PREFIX
 from deployments.models import Allocation
 from deployments.rules import states
 from node.machines.services import ledger
 from node.machines.services.hardware import record_node_event
 from node.models import Node, PortReservation, Reservation
-from node.statements.resources import ReservationRestored, StrayReservationFreed
+from node.statements import ReservationRestored, StrayReservationFreed
 
 
 def repair_ledger(node: Node, now: datetime) -> list[Statement]:

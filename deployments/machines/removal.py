@@ -1,7 +1,9 @@
-"""The removal of a worker node that will not come back: its work moves or fails, and its row stays for the history.
+"""Drains a node, or removes one that will not come back. Its work moves, finishes or fails.
 
 If it comes back after all, its worker finds that its allocations have ended, and removes what still runs.
 """
+
+from datetime import timedelta
 
 from django.db import transaction
 
@@ -13,25 +15,29 @@ from deployments.allocations.services.lifecycle import (
     write_off_allocations,
 )
 from deployments.allocations.services.reports import record_allocation_end
+from deployments.ensemble.model import AllocationType
 from deployments.machines.loss import list_unfenced_instances
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.rules.failures import Cause
-from deployments.services.stop import ADVANCE_TASK, request_deployment_failure
+from deployments.services.stop import ADVANCE_TASK, request_deployment_failure, request_deployment_stop
 from deployments.services.timeline import record_timeline_event
 from deployments.services.unconfirmed_ends import confirm_ends_on_node
 from deployments.statements.absences import OwnMachineGivenUp
 from deployments.statements.availability import StoppedWithMachine
+from deployments.statements.pauses import MachineBeingDrained
+from deployments.statements.requests import StoppedBecause
 from deployments.statements.service_notices import ServiceNotice
 from deployments.statements.status import StopAssumed
 from node.actors.registry import Call
 from node.hosts.selectors import get_leader_node
 from node.hosts.services import remove_host
+from node.machines.services import drain
+from node.machines.services.disk_usage import remove_kept_containers
 from node.machines.services.hardware import record_node_event
-from node.machines.services.kept_containers import remove_kept_containers
 from node.models import Node, Onboarding
-from node.statements.presence import MachineGivenUp
+from node.statements import MachineGivenUp
 from node.wake import enqueue_on_commit
 from node.workers.selectors import find_absence_start
 from node.workers.services import mark_node_offline
@@ -121,3 +127,34 @@ def _require_removable(node: Node, call: Call) -> None:
             hint=f"drain it with {DMS} machines drain --node NAME, "
             f"then run {DMS} machines worker leave on that machine",
         )
+
+
+def start_node_drain(
+    call: Call, *, reason: str, stop: bool, move: bool = False, notice_s: float | None = None
+) -> int:
+    """Begin to drain the node; with `stop`, shut down its deployments with services and return their number."""
+    node = call.node
+    until = None if notice_s is None else call.now + timedelta(seconds=notice_s)
+    drain.mark_node_draining(
+        node, reason=reason, actor=call.invoker.did, now=call.now, move=move or until is not None, until=until
+    )
+    if not stop:
+        return 0
+    stop_reason = StoppedBecause(MachineBeingDrained(node.name, reason))
+    stopping = 0
+    for deployment in _list_service_deployments(node):
+        with transaction.atomic():
+            stopping += request_deployment_stop(deployment, stop_reason, actor=call.invoker.did)
+    return stopping
+
+
+def _list_service_deployments(node: Node) -> list[Deployment]:
+    services = Allocation.objects.filter(node=node, type=AllocationType.SERVICE, spare=False)
+    ids = services.exclude(status__in=states.ALLOCATION_TERMINAL).values("deployment_id")
+    return list(Deployment.objects.filter(pk__in=ids, status__in=states.UNFINISHED).order_by("created_at"))
+
+
+def count_node_work(node: Node) -> tuple[int, int]:
+    """Return the number of allocations that the node still has, and the number of their deployments."""
+    remaining = Allocation.objects.filter(node=node).exclude(status__in=states.ALLOCATION_TERMINAL)
+    return remaining.count(), remaining.values("deployment_id").distinct().count()

@@ -11,7 +11,7 @@ from django.utils import timezone
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation, Deployment, Part
 from deployments.models.allocation import AWAITS_RESUME
-from deployments.remote.rules.offline import Absence, explain_wait
+from deployments.remote.rules import Absence, explain_wait
 from deployments.rules import states
 from deployments.rules.failures import Cause
 from deployments.versions.selectors import load_version_allocations

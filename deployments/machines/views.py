@@ -14,7 +14,7 @@ from deployments.machines.messages import PoolRequest, PoolResponse
 from deployments.machines.pool import build_machine_pool
 from deployments.machines.pool_behaviors import POOL
 from node.actors.invocation import can_invoke
-from node.hosts.rules.lease import get_own_leader_term
+from node.hosts.rules import get_own_leader_term
 from node.pages.requests import invoke_as_user, invoke_as_user_typed
 from node.peers.services.peers import list_own_addresses
 from node.site.rules import find_loopback_only_host, list_invitation_warnings

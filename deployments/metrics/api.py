@@ -2,7 +2,7 @@
 
 from rest_framework import serializers
 
-from deployments.metrics.rules.facts import Curve, JobMetrics
+from deployments.metrics.rules.summary import Curve, JobMetrics
 
 
 class CurveSerializer(serializers.Serializer[Curve]):

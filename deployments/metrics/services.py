@@ -11,10 +11,15 @@ from pydantic import TypeAdapter, ValidationError
 
 from capabilities.rules.refusal import Refusal
 from deployments.browse.services import FileBrowser
-from deployments.metrics.rules.columns import clean_curve_name
-from deployments.metrics.rules.facts import JobMetrics, build_curves, describe_omissions, join_logs
 from deployments.metrics.rules.files import FILE_FORMATS, FILES_MAX, MetricsFile, find_metrics_files
-from deployments.metrics.rules.summary import FileSummary
+from deployments.metrics.rules.records import clean_curve_name
+from deployments.metrics.rules.summary import (
+    FileSummary,
+    JobMetrics,
+    build_curves,
+    describe_omissions,
+    join_logs,
+)
 from deployments.results.job_results import JobResults
 from deployments.results.listing import PathInfo
 from deployments.rules.states import ALLOCATION_TERMINAL

@@ -15,8 +15,8 @@ from django.views.decorators.http import require_safe
 from capabilities.caller import get_caller_address
 from capabilities.rules.refusal import Refusal
 from deployments.exec.services import EXEC
-from deployments.metrics.rules.facts import Curve
 from deployments.metrics.rules.numbers import format_value
+from deployments.metrics.rules.summary import Curve
 from deployments.metrics.services import load_job_metrics
 from deployments.pages.tabs.views import load_deployment_header
 from deployments.results.job_results import JobResults

@@ -92,7 +92,7 @@ class ResultsVersion(models.Model):
 class MetricsSummary(models.Model):
     """The metrics of one version of a job's results, so that a comparison need not open them again.
 
-    The row goes with the version, or with its files. `deployments.comparisons.rules.summary` has the formats.
+    The row goes with the version, or with its files. `deployments.comparisons.rules` has the formats.
     """
 
     version = models.OneToOneField(

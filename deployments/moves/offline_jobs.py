@@ -20,8 +20,8 @@ from deployments.allocations.services.lifecycle import abandon_instances
 from deployments.engine.advance import advance_without_bids
 from deployments.engine.desired_state import require_orchestrator
 from deployments.engine.update import active_update
+from deployments.engine.update.active_update import pin_nodes_to_peer
 from deployments.engine.update.changes import require_movable, start_requested_move
-from deployments.engine.update.moves import pin_nodes_to_peer
 from deployments.ensemble.document import serialize_ensemble
 from deployments.ensemble.model import Ensemble
 from deployments.machines.selectors import (

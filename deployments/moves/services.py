@@ -12,8 +12,8 @@ from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.datasets.selectors import require_mountable_datasets
+from deployments.engine.update.active_update import pin_nodes_to_peer
 from deployments.engine.update.changes import map_running_nodes, require_movable, start_requested_move
-from deployments.engine.update.moves import pin_nodes_to_peer
 from deployments.ensemble.document import serialize_ensemble
 from deployments.ensemble.model import Ensemble
 from deployments.models import Deployment

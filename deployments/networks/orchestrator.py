@@ -15,19 +15,26 @@ from pydantic import ValidationError
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.statements import Statement
 from deployments.models import Deployment, Part, Subnet
-from deployments.networks.client_selectors import ExtraMembers, load_extra_members
-from deployments.networks.machines import SubnetMachine, load_subnet_machines
 from deployments.networks.rules import planning
-from deployments.networks.rules.needs import (
+from deployments.networks.rules.parties import (
     MemberCandidate,
+    NetworkParty,
+    Outage,
+    PlannerState,
+    SegmentNeed,
     explain_excluded_machines,
     iter_segment_needs,
     merge_segment_needs,
 )
-from deployments.networks.rules.parties import NetworkParty, Outage, PlannerState, SegmentNeed
 from deployments.networks.rules.pool import read_private_pool
 from deployments.networks.rules.segments import collect_party_networks
 from deployments.networks.rules.wire import MEMBERS_MAX, NetworkPlan, Report
+from deployments.networks.selectors import (
+    ExtraMembers,
+    SubnetMachine,
+    load_extra_members,
+    load_subnet_machines,
+)
 from deployments.networks.services import distribute_network_plan, set_subnet_flag, store_router_reports
 from deployments.networks.statements import (
     NetworkLinkLost,

@@ -11,11 +11,11 @@ from django.urls import reverse
 from django.views.decorators.http import require_POST, require_safe
 
 from capabilities.caller import get_caller_identity
-from deployments.networks.client_behaviors import build_client_entries
-from deployments.networks.client_selectors import list_visible_subnet_clients
+from deployments.networks.behaviors import build_client_entries
 from deployments.networks.client_services import find_network_refusal
 from deployments.networks.overview import build_network_overview
 from deployments.networks.rules.clients import CLIENT, NO_KEY
+from deployments.networks.selectors import list_visible_subnet_clients
 from deployments.pages.tabs.views import load_deployment_header, show_tab
 from deployments.selectors import visible_to
 from node.pages.requests import flash_refusals, invoke_as_user

@@ -23,11 +23,10 @@ from deployments.rules.events import EventKind, News
 from deployments.rules.outcomes import Outcome
 from deployments.rules.states import AllocationStatus, Desired, Resume, UpdateState
 from deployments.services.timeline import build_deployment_path
-from deployments.statements.idle_gpus import GpusIdle
+from deployments.statements.demand import GpusIdle
 from deployments.statements.service_notices import ResultsNearlyTooLarge, ServiceNotice
 from deployments.versions.selectors import load_version_allocations
-from node.notices.rules.causes import fingerprint_errors
-from node.notices.rules.kinds import Kind
+from node.notices.rules import Kind, fingerprint_errors
 from node.notices.services import mark_cause_resolved, mark_causes_resolved_except, notify_person
 from node.pages.rules.formats import format_time_span
 from node.pages.rules.states import FAILURES_SHOWN_APART, get_state_label

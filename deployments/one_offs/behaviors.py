@@ -18,7 +18,7 @@ from deployments.submission import gate
 from deployments.submission.services import submit_deployment
 from deployments.submission.submitted_file import parse_submitted_file
 from deployments.versions.selectors import load_version_ensemble
-from deployments.volumes.external import require_external_volumes
+from deployments.volumes.checks import require_external_volumes
 from node.actors.idempotency import recovers
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message

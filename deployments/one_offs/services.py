@@ -9,7 +9,7 @@ from deployments.consent.selectors import list_named_sites, resolve_deployment_s
 from deployments.ensemble.document import serialize_ensemble
 from deployments.ensemble.model import HEALTHY, STARTED, AllocationSpec, Ensemble
 from deployments.ensemble.parts import add_default_environment
-from deployments.ensemble.private_data import has_private_data
+from deployments.ensemble.secrets import has_private_data
 from deployments.models import Allocation, Deployment
 from deployments.one_offs.rules import (
     OneOffCommand,
@@ -23,7 +23,7 @@ from deployments.rules.references import NameOwners
 from deployments.rules.states import Desired
 from deployments.submission.submitted_file import SubmittedFile, parse_submitted_file
 from deployments.versions.selectors import load_version_ensemble
-from deployments.volumes.network_shares import read_versions, require_no_new_network_shares
+from deployments.volumes.checks import read_versions, require_no_new_network_shares
 from deployments.volumes.services import adopt_existing_volumes
 
 Status = Allocation.Status

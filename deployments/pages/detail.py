@@ -18,11 +18,10 @@ from deployments.chains.visibility import reveal_predecessors
 from deployments.costs.services.prices import sum_hourly_price
 from deployments.ensemble.problems import Problem
 from deployments.formats.manifest import Manifest
-from deployments.jobs.rules.repetitions import drop_repeated_events
-from deployments.jobs.rules.timeline_text import describe_job_events
+from deployments.jobs.rules.timeline_text import describe_job_events, drop_repeated_events
 from deployments.manifest import build_deployment_manifest
 from deployments.models import Allocation, Bid, Deployment, DeploymentEvent, Update
-from deployments.pages.rules.progress import LaunchStep, TimelineLine, build_launch_steps, build_timeline
+from deployments.pages.rules import LaunchStep, TimelineLine, build_launch_steps, build_timeline
 from deployments.pages.sites import (
     BidRoundPage,
     CommittedResources,
@@ -36,13 +35,13 @@ from deployments.pages.sites import (
     load_bid_round_page,
 )
 from deployments.queue.services.queue import QueuePosition, compute_queue_positions
+from deployments.results.checkpoints import filter_jobs_starting_empty, list_jobs_starting_empty
 from deployments.results.copies import find_offline_results
-from deployments.results.empty_starts import filter_jobs_starting_empty, list_jobs_starting_empty
 from deployments.results.retention import describe_unfetched_results
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.rules.failures import may_fail_for_rights
-from deployments.secrets.reveal import GeneratedSecretRow, GeneratedSecrets
+from deployments.secrets.generated import GeneratedSecretRow, GeneratedSecrets
 from deployments.selectors import list_placement_warnings
 from deployments.statements.failures import EndedWithAgreement, ServiceFailed, StoppedByLender
 from deployments.statements.lists import split_reasons
@@ -58,7 +57,7 @@ from deployments.versions.selectors import (
     load_version_allocations,
 )
 from deployments.vms.lost_disks import loses_disks_on_stop
-from node.machines.services.kept_containers import build_kept_size_expression
+from node.machines.services.disk_usage import build_kept_size_expression
 from node.models import KeptContainer
 from node.pages.rules.formats import format_count, format_time_span
 from node.peers.selectors.names import SiteNames

@@ -21,7 +21,7 @@ from deployments.arrays.pages.lines import (
 )
 from deployments.arrays.selectors import arrays_visible_to
 from deployments.chains.visibility import reveal_predecessors
-from deployments.jobs.progress_selectors import JobProgress, load_job_progress
+from deployments.jobs.selectors import JobProgress, load_job_progress
 from deployments.models import ASLEEP, Allocation, Array, Deployment, Part
 from deployments.queue.services.queue import compute_queue_ranks
 from deployments.rules.outcomes import Outcome

@@ -8,8 +8,15 @@ from django.core.paginator import Page, Paginator
 from django.db.models import Count, F
 
 from deployments.datasets.selectors import DatasetLocality
-from deployments.graph.rules.drawing import Drawing, GraphEdge, Vertex, VertexAllocation, draw_ensemble_graph
-from deployments.graph.rules.labels import label_allocation_state, pick_worst_state
+from deployments.graph.rules import (
+    Drawing,
+    GraphEdge,
+    Vertex,
+    VertexAllocation,
+    draw_ensemble_graph,
+    label_allocation_state,
+    pick_worst_state,
+)
 from deployments.graph.selectors import build_ensemble_graph, get_edge_vertices
 from deployments.models import Allocation, Bid, BidRequest, Deployment, Job, Part
 from deployments.placement.choice import compare_bids, resolve_site_weights, to_priced_bids

@@ -11,8 +11,8 @@ from deployments.plans.preview import preview_launch
 from deployments.rules.consent import Stranger
 from deployments.secrets.services import require_secrets
 from deployments.updates.replacement import resolve_new_deployment
+from deployments.volumes.checks import require_external_volumes
 from deployments.volumes.descriptions import describe_volumes
-from deployments.volumes.external import require_external_volumes
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 from node.actors.rules.shapes import Shaped

@@ -18,7 +18,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity, Team
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.allowances.rights import list_restriction_warnings, resolve_container_rights
-from deployments.backups.recovery_notices import list_recovery_warnings
+from deployments.backups.recovery import list_recovery_warnings
 from deployments.bids.rules.request import RequestedEnsemble
 from deployments.bids.rules.signed import (
     BidResponse,
@@ -27,19 +27,20 @@ from deployments.bids.rules.signed import (
     refuse_unusable_gpus,
 )
 from deployments.bids.services import bidding
-from deployments.bids.services.alternatives import compute_alternatives
 from deployments.bids.services.bid_terms import Bidder, resolve_public_hosts
-from deployments.bids.services.bidding import offers
+from deployments.bids.services.bidding import compute_alternatives, offers
 from deployments.bids.services.constraints import build_deployment_bid_request
 from deployments.bids.services.predecessors import build_outdated_field, build_predecessor_fields
 from deployments.bids.services.rounds import (
+    BID_LATE,
+    BID_OFFLINE,
     OWN_MACHINES,
     REQUEST,
     describe_unanswered_sites,
     list_local_nodes,
     select_sites_for_bids,
+    wait_for_responses,
 )
-from deployments.bids.services.waiting import BID_LATE, BID_OFFLINE, wait_for_responses
 from deployments.consent.selectors import (
     is_confined_to_site,
     list_unaccepted_sites,
@@ -54,7 +55,7 @@ from deployments.ensemble.problems import Problem
 from deployments.ensemble.replica_expansion import apply_replica_counts
 from deployments.formats import answers
 from deployments.models import Deployment
-from deployments.networks.home_routers import list_home_router_warnings
+from deployments.networks.selectors import list_home_router_warnings
 from deployments.placement.choice import (
     PricedBid,
     build_light_speed_limits,
@@ -74,7 +75,7 @@ from deployments.placement.matching import BidExplanation, CostedOffer, explain_
 from deployments.plans.plan_documents import PlannedNeed, PlannedPlace, PlanTotals
 from deployments.queue.services import queue
 from deployments.quotas.services import list_quota_violations
-from deployments.remote.rules.offline import resolve_offline_limit_s
+from deployments.remote.rules import resolve_offline_limit_s
 from deployments.rules.consent import AllowedSites, Machines, Stranger, build_own_only_reason
 from deployments.rules.container_rights import is_affected_by_restrictions
 from deployments.rules.links import LinkMeasure

@@ -8,7 +8,7 @@ from capabilities.models import Identity, Team
 from capabilities.people.services import get_visible_team, resolve_identity
 from capabilities.rules.product import DMS
 from deployments.messages import REASON_CODE_HELP, REASON_FIELDS_HELP
-from deployments.queue.rules.fairness import USUAL_WEIGHT, WEIGHT_MAX
+from deployments.queue.rules import USUAL_WEIGHT, WEIGHT_MAX
 from deployments.queue.selectors import list_visible_queue, list_visible_queue_groups
 from deployments.queue.services.fairness import set_queue_weight
 from node.actors.registry import Call, behavior

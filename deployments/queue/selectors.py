@@ -7,7 +7,7 @@ from capabilities.models import Identity
 from capabilities.people.services import list_team_ids
 from capabilities.services import can_see_all_deployments
 from deployments.models import Deployment
-from deployments.queue.rules.fairness import compute_entitlement_use
+from deployments.queue.rules import compute_entitlement_use
 from deployments.queue.services.fairness import (
     QueueGroupKey,
     build_group_key,

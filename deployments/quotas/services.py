@@ -16,7 +16,7 @@ from deployments.models import Deployment, Quota
 from deployments.quotas.rules import AccountLimits, QuotaAmounts, list_exceeded_limits
 from deployments.rules import states
 from deployments.rules.demand import Demand
-from node.machines.services.kept_containers import list_counted_kept_containers
+from node.machines.services.disk_usage import list_counted_kept_containers
 from node.pages.live import publish_live_update
 from node.volumes.services import sum_volume_bytes_by_owner
 

@@ -16,7 +16,7 @@ from deployments.quotas.rules import KINDS, LimitKind
 from deployments.quotas.services import load_account_limits, sum_quota_usage
 from node.actors import invocation
 from node.pages.requests import flash_refusals, invoke_as_user
-from node.pages.rules.meters import Meter
+from node.pages.rules.charts import Meter
 
 LIST = "/dms/node/quota/list"
 SET = "/dms/node/quota/set"

@@ -1,4 +1,4 @@
-"""Behaviors between orchestrator and provider: bids, parts and reports."""
+"""Behaviors between orchestrator and provider: bids, parts, reports, and the announcement of a shutdown."""
 
 from typing import Any
 
@@ -12,14 +12,17 @@ from deployments.costs.services.budgets import compute_budget_share_s
 from deployments.engine import provider
 from deployments.models import Deployment, Part
 from deployments.remote import messages
+from deployments.remote.messages import GoodbyeResponse
 from deployments.remote.services import jobs
+from deployments.remote.services.bids import SEND_BIDS_TASK, respond_to_bid_request
+from deployments.remote.services.goodbye import GOODBYE, announce_shutdown, record_goodbye
 from deployments.remote.services.grants import grant_ensemble_access
-from deployments.remote.services.leases import load_part_lease
-from deployments.remote.services.provider_messages import receive_job_report, receive_site_bids
-from deployments.remote.services.received_requests import SEND_BIDS_TASK, respond_to_bid_request
+from deployments.remote.services.parts import load_part_lease
+from deployments.remote.services.received_reports import receive_job_report, receive_site_bids
 from deployments.remote.services.reports import respond_with_job_report
 from node.actors.actor import get_local_actor
 from node.actors.registry import Call, behavior
+from node.actors.rules.message import Empty
 from node.logger.rules.spans import set_span_attributes
 from node.peers.services.connections import measure_peer_bandwidth_kbps, measure_peer_rtt_ms
 from node.wake import NETWORK_QUEUE, enqueue_on_commit
@@ -126,3 +129,22 @@ def ensemble_report(call: Call, request: messages.JobState) -> messages.Wanted:
 
 def _build_job_state(deployment: Deployment) -> messages.JobState:
     return respond_with_job_report(deployment.pk, timezone.now())
+
+
+@behavior(
+    "/dms/node/onboarding/goodbye",
+    request=Empty,
+    response=GoodbyeResponse,
+    changes=True,
+    audit="announce a shutdown",
+)
+def say_goodbye(call: Call, request: Empty) -> GoodbyeResponse:
+    """Tell other sites that this one is about to shut down, and return what keeps running. It stops nothing."""
+    return announce_shutdown(call.invoker, call.now)
+
+
+@behavior(GOODBYE, request=Empty, response=Empty)
+def receive_goodbye(call: Call, request: Empty) -> Empty:
+    """Say that the sending site shuts down, so that it shows as offline at once. Leases stay as they are."""
+    record_goodbye(call.invoker.did, call.now)
+    return Empty()

@@ -1,4 +1,4 @@
-"""Requests and responses between orchestrator and provider about bids and parts.
+"""Requests and responses between orchestrator and provider about bids, parts and shutdowns.
 
 The bid request is that of the original. Its commit names one allocation at a time; ours names a part of an ensemble,
 which is committed completely or not at all.
@@ -13,7 +13,7 @@ from deployments.bids.rules.documents import AnswerDocument
 from deployments.bids.rules.request import PREDECESSORS_MAX
 from deployments.formats.entries import DIGEST
 from deployments.networks.rules.wire import MEMBERS_MAX, Report
-from deployments.remote.rules.reports import ATTEMPTS_MAX, InstanceDocument, RemoteInstanceReport
+from deployments.remote.rules import ATTEMPTS_MAX, InstanceDocument, RemoteInstanceReport
 from deployments.rules.states import Desired, Resume
 from deployments.scripts.pins import Pins
 from node.actors.rules.message import Message
@@ -323,3 +323,25 @@ class Wanted(Message):
     budget_s: float | None = Field(
         None, alias="BudgetSeconds", ge=0, le=LEASE_MAX_S, description=BUDGET_SHARE
     )
+
+
+class RunningWork(Message):
+    """The part of a deployment that runs on one machine."""
+
+    id: str = Field(alias="ID")
+    name: str = Field(alias="Name")
+    machine: str = Field(alias="Machine")
+    limit_s: float | None = Field(
+        None, alias="LimitSeconds", description="Another site runs it for so long without this one."
+    )
+    leased: bool = Field(
+        False, alias="Leased", description="It then ends, and is placed again when this site is back."
+    )
+
+
+class GoodbyeResponse(Message):
+    """The work that continues without this site's processes, and the sites that know of the shutdown."""
+
+    here: list[RunningWork] = Field(alias="Here")
+    elsewhere: list[RunningWork] = Field(alias="Elsewhere")
+    informed: list[str] = Field(alias="Informed")

@@ -14,7 +14,7 @@ from capabilities.models import Identity
 from capabilities.services import can_see_all_deployments
 from deployments.bids.selectors import page_received_bid_requests
 from deployments.remote.selectors import list_running_jobs
-from deployments.remote.services.received_requests import RECEIVED_REQUESTS_GROUP
+from deployments.remote.services.bids import RECEIVED_REQUESTS_GROUP
 from deployments.selectors import visible_to
 from node.actors import invocation
 from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities

@@ -19,7 +19,7 @@ from deployments.selectors import (
     deployment_get,
     visible_to,
 )
-from deployments.volumes.leftovers import (
+from deployments.volumes.removal import (
     DELETE,
     LeftoverVolume,
     delete_leftover_volume,

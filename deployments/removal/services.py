@@ -31,7 +31,7 @@ from deployments.models import (
     Job,
     Part,
 )
-from deployments.remote.rules.offline import resolve_offline_limit_s
+from deployments.remote.rules import resolve_offline_limit_s
 from deployments.remote.services.parts import SETTLED, retire_parts
 from deployments.results.release import announce_deletion
 from deployments.results.retention import build_only_copy_filter
@@ -42,7 +42,7 @@ from deployments.services.timeline import broadcast_deployment_change
 from deployments.updates.rules.assets import list_private_images
 from deployments.usage.services import store_final_usage
 from node.hosts.selectors import get_leader_node
-from node.machines.services.kept_containers import remove_kept_containers
+from node.machines.services.disk_usage import remove_kept_containers
 from node.wake import enqueue_on_commit, format_node_queue
 from node.workers.downtime import measure_downtime_s
 

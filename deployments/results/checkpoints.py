@@ -1,4 +1,4 @@
-"""Passes the results of a job on from attempt to attempt.
+"""Passes the results of a job on from attempt to attempt, and finds the starts that would lose them.
 
 A node stores the results of each attempt that ran, and gives the newest to the next one (`find_saved_results`). To
 continue on another machine, a job needs a *checkpoint*, which is the digest of such a version on the job's site:
@@ -11,7 +11,7 @@ Results are always passed on, unless `discard_results` has ended their line.
 """
 
 import shlex
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import Final
 
 from django.db import transaction
@@ -21,8 +21,15 @@ from django.utils import timezone
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.statements import Statement
+from deployments.addresses.rules import WAKING
+from deployments.ensemble.fields.allocations import AllocationType
+from deployments.ensemble.graph import list_intermediate_tasks
+from deployments.ensemble.replica_expansion import include_group_replicas
 from deployments.models import Allocation, Deployment, ResultsVersion
-from deployments.results.rules.continuation import starts_empty
+from deployments.results.retention import (
+    list_instances_with_held_results,
+    list_instances_with_results_elsewhere,
+)
 from deployments.results.statements import (
     CheckpointFailed,
     ContinuesAsBefore,
@@ -33,12 +40,20 @@ from deployments.results.statements import (
     ResultsNotMatched,
     ResultsPassedOver,
 )
+from deployments.results.versions import (
+    describe_awaited_results,
+    describe_results_obstacle,
+    load_recorded_results,
+)
 from deployments.rules.events import FIELD_MAX, EventKind
 from deployments.rules.failures import Cause
-from deployments.rules.states import ALLOCATION_TERMINAL, RESTORED_BY_NODE, Resume
+from deployments.rules.states import ALLOCATION_TERMINAL, RESTORED_BY_NODE, AllocationStatus, Desired, Resume
 from deployments.services.deadlines import renew_deadlines
 from deployments.services.timeline import record_timeline_event
 from deployments.statements.service_notices import ServiceNotice
+from deployments.versions.selectors import load_version_allocations, load_version_ensemble
+from node.actors.rules.headers import DELETES_DATA
+from node.models import Peer
 from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
 # The task of the host node that brings the results of another node home, and makes checkpoints of them.
@@ -205,3 +220,82 @@ def inherit_results(deployment: Deployment, successor: Allocation, predecessor: 
         record_timeline_event(
             deployment, EventKind.NOTICE, ResultsInherited(successor.name), allocation=successor
         )
+
+
+def filter_jobs_starting_empty(instances: Iterable[Allocation], resume: bool | None = None) -> list[str]:
+    """Return the names of the ended jobs among these that may have results, and would start without them."""
+    return sorted(
+        instance.name
+        for instance in instances
+        if instance.resume
+        and instance.status in ALLOCATION_TERMINAL
+        and instance.attempt >= (instance.results_since or 1)
+        and starts_empty(instance.status, resume)
+    )
+
+
+def list_jobs_starting_empty(
+    deployment: Deployment, chosen: Collection[str] = (), resume: bool | None = None
+) -> list[str]:
+    """Return the jobs that begin without their results if the `chosen` allocations start, or else the deployment."""
+    instances = list(deployment.allocations.defer("spec"))
+    if not filter_jobs_starting_empty(instances, resume):
+        return []
+    unfinished = {row.name for row in instances if row.status != Allocation.Status.COMPLETED}
+    names = set(chosen) or unfinished or {row.name for row in instances}
+    ensemble = load_version_ensemble(deployment.version_id)
+    names &= ensemble.allocations.keys()
+    names = include_group_replicas(ensemble, names | list_intermediate_tasks(ensemble, names))
+    return filter_jobs_starting_empty((row for row in instances if row.name in names), resume)
+
+
+def require_no_held_results(deployment: Deployment, instances: Iterable[Allocation]) -> None:
+    """Raise Refusal if a start would replace a container that has the only copy of results."""
+    keys = [
+        instance.pk
+        for instance in instances
+        if instance.type == AllocationType.TASK and instance.desired != Desired.RETIRE
+    ]
+    if deployment.site or not keys:
+        return  # the job's own site asks
+    for job in list_instances_with_held_results().filter(pk__in=keys).select_related("node"):
+        wanted = load_version_allocations(deployment.version_id).get(job.name)
+        # A changed job gets a new instance, and the container of the old one stays.
+        is_changed = wanted is None or wanted.hash != load_version_allocations(job.version_id)[job.name].hash
+        if is_changed or job.workload.keep_container:
+            continue
+        key, paths = deployment.pk[:8], load_recorded_results(job).retained_paths or ["/work"]
+        raise Refusal(
+            DELETES_DATA,
+            f"a start deletes the results of {job.name} that {job.node.name} could not store; "
+            f"{DMS} deployments cp {shlex.quote(f'{key}/{job.name}:{paths[0]}')} . saves them",
+            status=409,
+            hint=f"afterwards, {DMS} start {key} asks before it deletes them",
+        )
+
+
+def require_arrived_results(instances: Iterable[Allocation], resume: bool | None = None) -> None:
+    """Raise Refusal if a job would start empty before its last results are here. A client waits if they can come."""
+    keys = [
+        instance.pk
+        for instance in instances
+        if instance.type == AllocationType.TASK
+        and instance.node.site
+        and instance.started_at
+        and instance.desired != Desired.RETIRE
+        and (not instance.resume or starts_empty(instance.status, resume))
+    ]
+    if (job := list_instances_with_results_elsewhere().filter(pk__in=keys).first()) is None:
+        return
+    detail = describe_awaited_results(job)
+    if Peer.objects.filter(did=job.node.site).exists() and not describe_results_obstacle(job):
+        raise Refusal(WAKING, detail, status=409, hint="ask again in a moment")
+    hint = f"start it when they have come, or run it as a new job; {DMS} delete gives them up"
+    raise Refusal("results_awaited", detail, status=409, hint=hint)
+
+
+def starts_empty(status: str, resume: bool | None) -> bool:
+    """Return whether a person's start of a job begins without its results. `resume` is their explicit choice."""
+    if resume is not None:
+        return not resume
+    return status == AllocationStatus.COMPLETED

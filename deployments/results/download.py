@@ -1,14 +1,19 @@
-"""The newest results of a job as a download, whether it runs, waits or has ended."""
+"""The newest results of a job as a download, and the note that results were fetched once a download has ended."""
 
 import os
 import tarfile
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import closing
 from functools import partial
+from itertools import batched
 from pathlib import PurePosixPath
+from typing import Final, cast
 
+from asgiref.sync import sync_to_async
 from django.http import HttpResponseBase
+from django.utils import timezone
 
+from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.browse.responses import (
     build_archive_end,
@@ -24,10 +29,13 @@ from deployments.formats.archives import (
 )
 from deployments.formats.entries import FILE, NS, parse_mtime_ns
 from deployments.logs.responses import format_safe_file_stem
-from deployments.results.completed_downloads import call_when_sent
+from deployments.models import ResultsVersion
 from deployments.results.incremental import record_fetched_paths
 from deployments.results.job_results import JobResults
 from deployments.results.listing import PathInfo
+from deployments.sharing.checks import CheckedStream
+
+BATCH_SIZE: Final = 500
 
 
 def build_results_download(results: JobResults, path: str = "") -> HttpResponseBase:
@@ -135,3 +143,24 @@ class ResultsArchive:
 def _derive_top(name: str, place: str) -> bytes:
     steps = [step for step in name.split("/") if step not in ("", ".", "..")]
     return os.fsencode("/".join(steps) or place.rpartition("/")[2])
+
+
+def record_fetched_versions(keys: Sequence[int], identity: Identity) -> None:
+    """Note that a person has all files of these versions. That counts only for their own."""
+    for batch in batched(keys, BATCH_SIZE, strict=False):
+        versions = ResultsVersion.objects.filter(pk__in=batch, allocation__owner=identity, fetched_at=None)
+        versions.update(fetched_at=timezone.now())
+
+
+def call_when_sent(response: HttpResponseBase, record: Callable[[], object]) -> HttpResponseBase:
+    """Return a streamed response that calls `record` after its last byte. One that breaks off does not."""
+    assert isinstance(response, CheckedStream)
+    chunks = cast("AsyncIterator[bytes]", response.streaming_content)
+
+    async def stream() -> AsyncIterator[bytes]:
+        async for chunk in chunks:
+            yield chunk
+        await sync_to_async(record)()
+
+    response.streaming_content = stream()
+    return response

@@ -1,4 +1,4 @@
-"""The results of an ended allocation as an HTTP response."""
+"""The card Results of a job's Overview, and results as HTTP responses."""
 
 import os
 import posixpath
@@ -7,29 +7,40 @@ import time
 from collections.abc import Iterator
 from functools import partial
 
-from django.http import HttpResponseBase
+from django.contrib.auth.decorators import login_required
+from django.core.exceptions import PermissionDenied
+from django.http import HttpRequest, HttpResponse, HttpResponseBase
+from django.shortcuts import get_object_or_404, redirect, render
 from django.utils import timezone
+from django.views.decorators.http import require_safe
 
+from capabilities.caller import get_caller_address, get_caller_identity
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.exec.services import EXEC
 from deployments.formats.archives import coalesce_chunks
 from deployments.logs.responses import DOWNLOADS, ThreadedChunkStream, format_safe_file_stem
-from deployments.models import Allocation
-from deployments.results.completed_downloads import call_when_sent
+from deployments.models import Allocation, Deployment, ResultsVersion
 from deployments.results.copies import find_offline_results
+from deployments.results.download import build_results_download, call_when_sent
 from deployments.results.incremental import record_fetched_paths
+from deployments.results.job_results import JobResults
 from deployments.results.reader import ResultsReader
 from deployments.results.retention import list_instances_with_results_elsewhere
-from deployments.results.versions import describe_awaited_results
+from deployments.results.summary import summarize_results
+from deployments.results.versions import describe_awaited_results, list_final_versions
 from deployments.rules import states
+from deployments.selectors import describe_access_denial, visible_to
 from deployments.sharing.checks import CheckedStream, find_allocation_refusal
 from deployments.uploads.services import get_results_source
 from deployments.worker_interfaces import OfflineResults
+from node.pages.requests import flash_refusals, require_page_capabilities
 
 # When to ask again for the results of work that has not ended.
 RUNNING_RETRY_S = 5
 ARRIVAL_S, ARRIVAL_CHECK_S = 2.0, 0.015
+
+EARLIER_SHOWN = 5
 
 
 def build_results_response(
@@ -174,3 +185,64 @@ def _build_no_results_refusal(allocation: Allocation) -> Refusal:
     return Refusal(
         "no_results", f"there are no results of {allocation.name}: its timeline says why", status=409
     )
+
+
+@require_safe
+@login_required
+def results_card(request: HttpRequest, pk: str) -> HttpResponse:
+    """Show the newest files of a job's results, and the age of their copy."""
+    deployment = _get_deployment_or_404(request, pk)
+    results = _find_job_results(request, deployment)
+    context: dict[str, object] = {
+        "it": deployment,
+        "results": summarize_results(results) if results else None,
+    }
+    context["earlier"] = _list_earlier_versions(deployment)
+    response = render(request, "results/card.html", context)
+    response.headers["Cache-Control"] = "no-store"
+    return response
+
+
+@require_safe
+@login_required
+def download_results(request: HttpRequest, pk: str) -> HttpResponseBase:
+    """Download a job's results, the file at `path`, or those of an `attempt`.
+
+    If that is not possible, the job's page says why.
+    """
+    deployment = _get_deployment_or_404(request, pk)
+    with flash_refusals(request):
+        if (results := _find_job_results(request, deployment)) is None:
+            raise Refusal("no_results", f"{deployment.name} has no results yet", status=409)
+        if attempt := request.GET.get("attempt"):
+            number = int(attempt) if attempt.isdecimal() and len(attempt) < 10 else 0
+            return build_attempt_results_response(
+                deployment.allocations.all()[0], get_caller_identity(request), number, ""
+            )
+        return build_results_download(results, request.GET.get("path", ""))
+    return redirect("deployment", deployment.pk)
+
+
+def _list_earlier_versions(deployment: Deployment) -> list[ResultsVersion]:
+    """Return the newest of the results that a job had before it started from the beginning."""
+    allocation = deployment.allocations.defer("spec").first()
+    if allocation is None or not allocation.results_since:
+        return []
+    versions = list_final_versions(allocation).filter(attempt__lt=allocation.results_since, size_bytes__gt=0)
+    return list(versions.exclude(digest="")[:EARLIER_SHOWN])
+
+
+def _get_deployment_or_404(request: HttpRequest, pk: str) -> Deployment:
+    require_page_capabilities(request, EXEC)
+    identity = get_caller_identity(request)
+    deployment: Deployment = get_object_or_404(visible_to(identity), pk=pk)
+    if reason := describe_access_denial(identity, deployment, EXEC):
+        raise PermissionDenied(f"This needs the capability {EXEC} on {deployment.name}: {reason}.")
+    return deployment
+
+
+def _find_job_results(request: HttpRequest, deployment: Deployment) -> JobResults | None:
+    if (allocation := deployment.allocations.first()) is None:
+        return None
+    identity = get_caller_identity(request)
+    return JobResults(allocation, identity, source="web", remote_addr=get_caller_address(request))

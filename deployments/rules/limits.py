@@ -1,10 +1,13 @@
-"""Limits beyond a reservation, and the workload that ends when all together use too much memory.
+"""Limits on memory and disk beyond a reservation, and which workloads end when a machine runs out.
 
 A limit is an amount, or `offer` for everything that the node offers. Without a limit a workload gets what it reserves.
-The disk limit `free` is at most the offer, too; `deployments.rules.free_disk` narrows it while the workload runs.
+The disk limit `free` is at most the offer, too; `deployments.rules.limits` narrows it while the workload runs.
+
+Jobs draw on several *pools* at once, such as the node's offer and their owner's quota. The emptiest pool is the limit.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import Any
 
 from capabilities.config.numbers import NUMBERS
@@ -81,3 +84,144 @@ def describe_overuse_stop(all_together: str, used: int, reserved: int) -> str:
         f"all workloads together {all_together} that the machine offers, and this one was furthest over its "
         f"{format_byte_size(reserved)}: {format_byte_size(used)}"
     )
+
+
+@dataclass(frozen=True, slots=True)
+class DiskUse:
+    """The disk of one running allocation.
+
+    `results_bytes` is the size of its results now, and `stored_bytes` that of the results of its previous attempt.
+    `cache_bytes` is the part of `used_bytes` that stands for its cache.
+    """
+
+    allocation_id: str
+    reserved_bytes: int
+    used_bytes: int
+    uses_free_disk: bool = False
+    results_bytes: int = 0
+    stored_bytes: int = 0
+    cache_bytes: int = 0
+
+    @property
+    def copy_bytes(self) -> int:
+        """The space that must stay free for copies of its results.
+
+        The end of an attempt copies them into the store. The next attempt copies them back, and stores a version of
+        its own while the earlier one still exists.
+        """
+        return self.results_bytes + max(0, self.results_bytes - self.stored_bytes)
+
+    @property
+    def excess_bytes(self) -> int:
+        """The space that it needs beyond its reservation."""
+        return max(0, self.used_bytes + self.copy_bytes - self.reserved_bytes)
+
+
+@dataclass(frozen=True, slots=True)
+class DiskPool:
+    """Space that some allocations share. `left_bytes` is negative if they need more than there is."""
+
+    name: str
+    left_bytes: int
+    allocation_ids: Collection[str]
+
+    @classmethod
+    def from_unreserved(cls, name: str, unreserved_bytes: int, uses: Sequence[DiskUse]) -> DiskPool:
+        """Return the pool in which `uses` take what they need beyond their reservations."""
+        left_bytes = unreserved_bytes - sum(use.excess_bytes for use in uses)
+        return cls(name, left_bytes, {use.allocation_id for use in uses})
+
+
+@dataclass(frozen=True, slots=True)
+class CacheSize:
+    """A cache that no job uses."""
+
+    volume_id: int
+    owner_id: int | None
+    used_bytes: int
+
+
+@dataclass(frozen=True, slots=True)
+class Shortage:
+    """The bytes by which a limit is exceeded, if they are positive. A limit without an owner holds for all."""
+
+    missing_bytes: int
+    owner_id: int | None = None
+
+
+def add_cache_to_uses(cache_bytes: int, uses: Sequence[DiskUse]) -> list[DiskUse]:
+    """Return the disks of the jobs that share a cache, with what their reservations leave uncovered of it.
+
+    That part is free disk. If some of the jobs have asked for free disk, the others do not answer for it.
+    """
+    unused_bytes = [max(0, use.reserved_bytes - use.used_bytes) for use in uses]
+    uncovered_bytes = cache_bytes - sum(unused_bytes)
+    if uncovered_bytes <= 0:
+        return list(uses)
+    payers = [use for use in uses if use.uses_free_disk] or uses
+    charged = []
+    for use, covered_bytes in zip(uses, unused_bytes, strict=True):
+        part_bytes = covered_bytes + (-(-uncovered_bytes // len(payers)) if use in payers else 0)
+        charged.append(
+            replace(
+                use,
+                used_bytes=use.used_bytes + part_bytes,
+                cache_bytes=part_bytes,
+                uses_free_disk=use in payers,
+            )
+        )
+    return charged
+
+
+def choose_caches_to_clear(caches: Sequence[CacheSize], shortages: Iterable[Shortage]) -> list[CacheSize]:
+    """Return the first of the caches whose space ends each shortage, as far as they can."""
+    chosen: list[CacheSize] = []
+    for shortage in shortages:
+        counted = [cache for cache in caches if shortage.owner_id in (None, cache.owner_id)]
+        missing_bytes = shortage.missing_bytes - sum(cache.used_bytes for cache in counted if cache in chosen)
+        for cache in counted:
+            if missing_bytes > 0 and cache not in chosen:
+                chosen.append(cache)
+                missing_bytes -= cache.used_bytes
+    return chosen
+
+
+def find_emptiest_pool(use: DiskUse, pools: Iterable[DiskPool]) -> DiskPool:
+    """Return the pool that limits an allocation."""
+    return min(
+        (pool for pool in pools if use.allocation_id in pool.allocation_ids), key=lambda pool: pool.left_bytes
+    )
+
+
+def estimate_disk_limit(use: DiskUse, pool: DiskPool) -> int:
+    """Return how much an allocation may write in all, if its results keep their share of it."""
+    needed_bytes = use.used_bytes + use.copy_bytes
+    return max(use.reserved_bytes, use.used_bytes * (needed_bytes + pool.left_bytes) // max(1, needed_bytes))
+
+
+def choose_jobs_to_stop(uses: Iterable[DiskUse], pools: Iterable[DiskPool]) -> dict[DiskUse, DiskPool]:
+    """Return the jobs that must end, each with the pool that has run out.
+
+    The job that is furthest over its reservation goes first. One that is within its reservation never goes.
+    """
+    candidates = [use for use in uses if use.uses_free_disk and use.used_bytes > use.reserved_bytes]
+    candidates.sort(key=lambda use: use.excess_bytes, reverse=True)
+    stopped: dict[DiskUse, DiskPool] = {}
+    for pool in sorted(pools, key=lambda pool: pool.left_bytes):
+        members = [use for use in candidates if use.allocation_id in pool.allocation_ids]
+        missing_bytes = -pool.left_bytes - sum(use.excess_bytes for use in members if use in stopped)
+        for use in members:
+            if missing_bytes > 0 and use not in stopped:
+                stopped[use] = pool
+                missing_bytes -= use.excess_bytes
+    return stopped
+
+
+def describe_exhausted_pool(use: DiskUse, pool: DiskPool) -> str:
+    """Return why a job ends."""
+    text = f"no space is left in {pool.name}; it wrote {format_byte_size(use.used_bytes - use.cache_bytes)}"
+    if use.cache_bytes:
+        text += f", besides {format_byte_size(use.cache_bytes)} in its cache"
+    if use.copy_bytes:
+        text += f", and copies of its results need {format_byte_size(use.copy_bytes)} more"
+    return text

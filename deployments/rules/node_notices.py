@@ -1,16 +1,18 @@
-"""The last notices of a node about an instance, as they are stored and reported to the orchestrator.
+"""The last notices of a node about an instance, and the loading of statements that other sites send.
 
 Releases before 0.6 have stored only the lines. Later ones add a document with the statement of each.
 """
 
+import json
 from collections.abc import Sequence
 from typing import Final, TypedDict
 
 from capabilities.rules.statements import PlainText, Statement, load_statement
 from deployments.rules.events import TEXT_MAX
-from deployments.rules.received_statements import load_received_statement
 
 NOTICES_MAX: Final = 100
+
+DOCUMENT_MAX_BYTES: Final = 3 * TEXT_MAX
 
 
 class NoticeDocument(TypedDict):
@@ -57,3 +59,16 @@ def _parse_notice(document: dict[str, object]) -> Statement:
     """Return a received notice, or its text if its fields cannot be stored or described."""
     text = str(document.get("text") or "").replace("\x00", "").encode(errors="replace").decode()[:TEXT_MAX]
     return load_received_statement(document.get("code"), document.get("fields"), text)
+
+
+def load_received_statement(code: object, fields: object, text: str) -> Statement:
+    """Return the statement of a message, or its text if its fields cannot be stored or described."""
+    received = load_statement(code, fields, text)
+    try:
+        stored = json.dumps(
+            [received.dump(), received.describe()], allow_nan=False, ensure_ascii=False
+        ).encode()
+    except ArithmeticError, LookupError, ValueError:
+        return PlainText(text)
+    has_null = any("\x00" in field for field in received.list_texts())
+    return PlainText(text) if has_null or len(stored) > DOCUMENT_MAX_BYTES else received

@@ -9,8 +9,7 @@ from django.db import transaction
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.statements import Statement
-from deployments.addresses.cordons import read_cordons, write_cordons
-from deployments.addresses.routes import build_service_filter
+from deployments.addresses.routes import build_service_filter, read_cordons, write_cordons
 from deployments.addresses.traffic import INTERVAL_S, find_busy_instances, read_requests_in_flight
 from deployments.allocations.rules.usage import scale_to_granted_cores
 from deployments.engine.advance import advance_without_bids, lock_deployment

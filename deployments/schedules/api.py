@@ -12,9 +12,14 @@ from capabilities.rules.refusal import Refusal
 from deployments.messages import REASON_CODE_HELP, REASON_FIELDS_HELP
 from deployments.models import Schedule
 from deployments.schedules.behaviors import INFO, LIST, SCHEDULE
-from deployments.schedules.entries import ALL_RUNS, RUNS_IN_A_LINE, serialize_schedules
 from deployments.schedules.messages import WHEN_HELP, ScheduleEntry
-from deployments.schedules.selectors import get_schedule, list_schedules
+from deployments.schedules.selectors import (
+    ALL_RUNS,
+    RUNS_IN_A_LINE,
+    get_schedule,
+    list_schedules,
+    serialize_schedules,
+)
 from node.pages.rest_actions import BehaviorAction, BehaviorViewSet, RequestFields
 from node.pages.rest_fields import NAME_LOOKUP, MessageViewSet, StateField
 

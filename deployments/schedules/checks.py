@@ -22,7 +22,7 @@ from deployments.sleep.services import wake_and_require_running
 from deployments.submission.submitted_file import SubmittedFile
 from deployments.versions.selectors import load_version_ensemble
 from node.models import Node
-from node.notices.rules.kinds import Kind
+from node.notices.rules import Kind
 from node.notices.services import mark_causes_resolved_except, notify_person
 from node.pages.live import publish_live_update
 from node.pages.rules.formats import format_time_span

@@ -1,30 +1,37 @@
-"""The list of schedules, and the page of one."""
+"""The list of schedules, the page of one, and their lines in the list of deployments."""
+
+from collections.abc import Mapping
+from typing import Final
 
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
 from django.core.exceptions import PermissionDenied
 from django.core.paginator import Paginator
+from django.db.models import Q
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import get_object_or_404, redirect, render
 from django.utils import timezone
 from django.views.decorators.http import require_POST, require_safe
 
 from capabilities.caller import get_caller_identity
+from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.models import Deployment
 from deployments.results.retention import describe_unfetched_results
 from deployments.rules.states import TERMINAL, RunState
 from deployments.schedules.behaviors import INFO, LIST, SCHEDULE
-from deployments.schedules.entries import ALL_RUNS, serialize_schedules
+from deployments.schedules.messages import ScheduleEntry
 from deployments.schedules.rules import CHOICES
 from deployments.schedules.selectors import (
+    ALL_RUNS,
     describe_schedule_denial,
     list_schedules,
     schedules_visible_to,
+    serialize_schedules,
 )
 from node.actors.invocation import can_invoke
 from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
-from node.pages.storage_lists import PAGE_ROWS
+from node.pages.storage_lists import PAGE_ROWS, SEARCH_MAX
 
 SUCCESS_TEXTS = {
     "run": "runs now",
@@ -34,6 +41,8 @@ SUCCESS_TEXTS = {
     "delete": "is deleted",
 }
 TIMES = ("when", "time_zone", "if_running", "if_missed")
+
+LINES_MAX: Final = 10
 
 
 @require_safe
@@ -110,3 +119,15 @@ def schedule_act(request: HttpRequest, pk: str) -> HttpResponse:
         if action == "delete":
             return redirect("schedules")
     return redirect("schedule", pk=pk)
+
+
+def list_schedule_lines(identity: Identity, query: Mapping[str, str]) -> tuple[list[ScheduleEntry], bool]:
+    """Return the newest schedules for the first page of the list, and whether there are more."""
+    if query.get("status") or query.get("site") == "jobs" or query.get("page", "1") != "1":
+        return [], False
+    search, owner = (query.get(key, "").strip()[:SEARCH_MAX] for key in ("q", "owner"))
+    rows = list_schedules(identity).filter(service=None, name__icontains=search)
+    if owner:
+        rows = rows.filter(Q(owner__name__icontains=owner) | Q(owner__did=owner))
+    schedules = list(rows.order_by("-created_at")[: LINES_MAX + 1])
+    return serialize_schedules(schedules[:LINES_MAX], timezone.now()), len(schedules) > LINES_MAX

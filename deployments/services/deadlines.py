@@ -19,7 +19,7 @@ from capabilities.rules.statements import Statement
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.rules.progress import Progress, parse_progress_kind
-from deployments.statements.launch import StalledAfterRestart
+from deployments.statements.steps import StalledAfterRestart
 from node.machines.services.hardware import WORKER_STARTED
 from node.machines.services.ledger import clear_reservation_expiry
 from node.models import NodeEvent

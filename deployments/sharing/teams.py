@@ -10,7 +10,7 @@ from capabilities.people.services import describe_team_denial, get_visible_team
 from capabilities.rules.refusal import Refusal
 from capabilities.services import authorize, is_root
 from capabilities.token.rules.chains import covered
-from deployments.exec.ssh_logins import recheck_ssh_logins
+from deployments.exec.services import recheck_ssh_logins
 from deployments.models import Deployment
 from deployments.rules.events import EventKind
 from deployments.rules.sharing import Level
@@ -20,7 +20,7 @@ from deployments.services.timeline import (
     record_timeline_event,
 )
 from deployments.statements.access import SharedWithTeam
-from node.notices.rules.kinds import Kind
+from node.notices.rules import Kind
 from node.notices.services import notify_person
 from node.pages.live import format_account_group, publish_live_update
 

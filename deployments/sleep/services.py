@@ -34,7 +34,7 @@ from deployments.sleep.selectors import describe_wake_progress, is_waking
 from deployments.statements.demand import SleepAnnounced
 from deployments.statements.requests import AsleepAfterBackup, FellAsleep
 from deployments.versions.selectors import load_sleep_timeout_s
-from node.notices.rules.kinds import Kind
+from node.notices.rules import Kind
 from node.notices.services import mark_cause_resolved, notify_person
 from node.pages.rules.formats import format_time_span
 

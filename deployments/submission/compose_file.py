@@ -10,8 +10,7 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.compose.file_names import DOTENV
 from deployments.compose.notes import Translation
-from deployments.compose.project.name import VARIABLE, ProjectName
-from deployments.compose.project.variables import load_variables_quietly
+from deployments.compose.project.variables import VARIABLE, ProjectName, load_variables_quietly
 from deployments.compose.translation import find_compose_service_names, translate_compose
 from deployments.ensemble.parse import build_problems_refusal
 from deployments.formats.attached_compose_file import attach_compose_file

@@ -1,9 +1,11 @@
-"""Validates a submitted ensemble and stores it as a deployment."""
+"""Validates a submitted ensemble, resolves who owns the secrets and data that it names, and stores it."""
 
 import hashlib
 import uuid
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Any
 
 from django.db import transaction
@@ -12,27 +14,34 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity, Team
+from capabilities.people.naming import make_owner_key
 from capabilities.rules.full_disk import require_free_disk
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.statements import Statement
-from deployments.addresses.claims import claim_web_addresses, require_unclaimed_addresses
-from deployments.addresses.publishing import start_without_publications
+from deployments.addresses.publishing import (
+    claim_web_addresses,
+    require_unclaimed_addresses,
+    start_without_publications,
+)
 from deployments.allowances.rights import list_restriction_warnings, resolve_container_rights
-from deployments.backups.recovery_notices import list_recovery_warnings
+from deployments.backups.recovery import list_recovery_warnings
 from deployments.bids.services.bidding import compute_demand
 from deployments.bids.services.constraints import build_ensemble_bid_request
 from deployments.bids.services.rounds import list_local_nodes, select_sites_for_bids
 from deployments.chains.waits import build_waiting_reason, build_waits
 from deployments.costs.services.coverage import require_contract_capacity, require_usable_contracts
+from deployments.datasets.selectors import get_mountable_dataset, iter_dataset_mounts
 from deployments.ensemble.model import AllocationType, Ensemble
 from deployments.ensemble.parse import EnsembleParseResult
 from deployments.ensemble.problems import Problem
 from deployments.ensemble.replica_expansion import apply_replica_counts
+from deployments.ensemble.secrets import list_allocation_secrets
 from deployments.ensemble.standby import list_standby_data_warnings
+from deployments.images.services import find_disk_image, list_disk_image_names
 from deployments.messages import After
-from deployments.models import Deployment
-from deployments.networks.home_routers import find_sites_behind_routers, list_home_router_warnings
+from deployments.models import Dataset, Deployment, VmImage
+from deployments.networks.selectors import find_sites_behind_routers, list_home_router_warnings
 from deployments.queue.services.queue import require_queue_capacity
 from deployments.quotas.services import require_within_limits
 from deployments.rules.consent import Machines
@@ -40,15 +49,16 @@ from deployments.rules.container_rights import MAY_BE_TIGHT, is_affected_by_rest
 from deployments.rules.events import EventKind
 from deployments.rules.machines import MAY_BE_APART, can_share_network
 from deployments.rules.names import derive_deployment_name, validate_deployment_name
-from deployments.rules.references import NameOwners
-from deployments.secrets.generation import generate_missing_secrets
+from deployments.rules.references import NO_OWNERS, NameOwners
+from deployments.secrets.generated import generate_missing_secrets
+from deployments.secrets.rules.generated import is_generated_secret
+from deployments.secrets.selectors import load_usable_secrets
 from deployments.secrets.services import require_secrets
 from deployments.services.stop import ADVANCE_TASK
 from deployments.services.succession import lock_predecessors, record_succession
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
 from deployments.statements.submission import FileWarning, KeyWithoutEffect, Submitted
 from deployments.submission import gate
-from deployments.submission.references import resolve_name_owners
 from deployments.submission.submitted_file import (
     SubmittedFile,
     apply_site_defaults,
@@ -57,11 +67,9 @@ from deployments.submission.submitted_file import (
 )
 from deployments.submission.version_changes import resolve_image_tags
 from deployments.uploads.services import require_uploaded_bundles
-from deployments.versions.hours import schedule_running_hours
-from deployments.versions.services import create_version
+from deployments.versions.services import create_version, schedule_running_hours
+from deployments.volumes.checks import read_versions, require_external_volumes, require_no_new_network_shares
 from deployments.volumes.descriptions import describe_volumes
-from deployments.volumes.external import require_external_volumes
-from deployments.volumes.network_shares import read_versions, require_no_new_network_shares
 from deployments.volumes.services import require_no_new_shared_writers, require_single_writer
 from node.actors.idempotency import record_affected_work
 from node.machines.rules.succession import Predecessors
@@ -306,3 +314,52 @@ def record_version_notices(
         for problem in parsed.effects.idle:
             event = KeyWithoutEffect(problem.path, problem.message)
             record_timeline_event(deployment, EventKind.NOTICE, event, in_vain=True)
+
+
+def resolve_name_owners(
+    person: Identity, ensemble: Ensemble, stored: NameOwners = NO_OWNERS, *, reapplied: bool = False
+) -> NameOwners:
+    """Return the owner of each name that the ensemble references. Owners in `stored` take precedence.
+
+    Unknown and ambiguous names are omitted; submission refuses them later. With `reapplied`, a stored name may
+    switch to the person's own resource, or to a secret of their team, but never to another person's.
+    """
+    secrets = _resolve_secret_owners(person, ensemble)
+    mounts = iter_dataset_mounts(ensemble.allocations.values())
+    unpinned_names = {mount.dataset.partition("@")[0] for mount in mounts if not mount.digest}
+    datasets = _resolve_owners(unpinned_names, partial(get_mountable_dataset, person))
+    disk_images = _resolve_owners(list_disk_image_names(ensemble), partial(find_disk_image, person))
+    owners = NameOwners(secrets, datasets, disk_images) | stored
+    if reapplied:
+        owners |= NameOwners(
+            secrets, _filter_owned_by(person, datasets), _filter_owned_by(person, disk_images)
+        )
+    return owners
+
+
+def _resolve_secret_owners(person: Identity, ensemble: Ensemble) -> dict[str, str]:
+    names: set[str] = set()
+    for spec in ensemble.allocations.values():
+        # No container sees a registry login, and any login pulls the same image.
+        workload = replace(spec.workload, registry_login=None)
+        names |= list_allocation_secrets(replace(spec, workload=workload))
+    usable = load_usable_secrets(person).found if names else {}
+    existing = {name: usable[name].owner_key for name in names & usable.keys()}
+    generated = {name: make_owner_key(person) for name in names if is_generated_secret(name)}
+    return existing | generated
+
+
+def _resolve_owners(names: Iterable[str], find: Callable[[str], Dataset | VmImage | None]) -> dict[str, str]:
+    owners = {}
+    for name in names:
+        try:
+            row = find(name)
+        except Refusal:
+            continue
+        if row is not None:
+            owners[name] = make_owner_key(row.owner)
+    return owners
+
+
+def _filter_owned_by(person: Identity, owners: Mapping[str, str]) -> dict[str, str]:
+    return {name: owner for name, owner in owners.items() if owner == make_owner_key(person)}

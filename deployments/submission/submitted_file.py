@@ -1,4 +1,4 @@
-"""Parses a submitted ensemble and applies the site's defaults to it."""
+"""Parses a submitted ensemble, applies the site's defaults, and replaces names of machines and sites by ids."""
 
 import json
 from collections.abc import Mapping
@@ -6,6 +6,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from capabilities.models import Identity
+from capabilities.people.naming import require_unique
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.statements import Statement
 from deployments.datasets.selectors import pin_dataset_versions
@@ -24,10 +25,12 @@ from deployments.rules.references import NO_OWNERS, NameOwners
 from deployments.secrets.services import add_registry_logins
 from deployments.sleep.rules import apply_sleep_defaults
 from deployments.statements.submission import RuntimeQuotaApplied
-from deployments.submission.places import build_name_edits, build_pin_edits
 from deployments.volumes.services import adopt_existing_volumes
+from node.peers.selectors.machines import MachineNames, is_peer_id
 from node.profile.rules.preferences import GPU_SLEEP, GPU_SLEEP_MAX
 from node.selectors import host_node
+
+Edits = dict[KeyPath, str | list[str] | None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,3 +166,44 @@ def apply_runtime_quota(owner: Identity, ensemble: Ensemble) -> tuple[Ensemble, 
     if limit is None or ensemble.max_runtime_ns:
         return ensemble, []
     return replace(ensemble, max_runtime_ns=limit * 10**9), [RuntimeQuotaApplied(limit)]
+
+
+def build_pin_edits(ensemble: Ensemble, on: str) -> Edits:
+    """Return the fields that tie a whole ensemble to a machine or site, whatever it says itself. Raise Refusal."""
+    place = MachineNames().require_place(on)
+    site, peer_id = ("", place.id) if len(place.peer_ids) == 1 else (place.site, "")
+    edits: Edits = {
+        ("nodes", name, "peer"): peer_id or None
+        for name, node in ensemble.nodes.items()
+        if node.peer not in (peer_id, *place.peer_ids)
+    }
+    if ensemble.site != site:
+        edits["site",] = site or None
+    return edits
+
+
+def build_name_edits(ensemble: Ensemble, *, pinned: bool) -> Edits:
+    """Return the ids for the names in `exclude_peers` and, unless it is `pinned` anyway, in `peer` and `site`.
+
+    An unknown `peer` stays, as it may be the id of a machine that joins later. Raise Refusal for an ambiguous name.
+    """
+    names = MachineNames()
+
+    def list_peer_ids(text: str) -> tuple[str, ...]:
+        place = names.find_place(text) if text and not is_peer_id(text) else None
+        return place.peer_ids if place else (text,)
+
+    edits: Edits = {}
+    excluded = [peer_id for text in ensemble.exclude_peers for peer_id in list_peer_ids(text)]
+    if excluded != list(ensemble.exclude_peers):
+        edits["exclude_peers",] = excluded
+    if pinned:
+        return edits
+    if ensemble.site and not ensemble.site.startswith("did:"):
+        edits["site",] = names.require_place(ensemble.site).site
+    for name, node in ensemble.nodes.items():
+        peer_ids = list_peer_ids(node.peer)
+        peer_id = require_unique(peer_ids, node.peer, what="machines", spell=str, code="ambiguous_name")
+        if peer_id and peer_id != node.peer:
+            edits["nodes", name, "peer"] = peer_id
+    return edits

@@ -17,9 +17,9 @@ from capabilities.rules.refusal import Refusal, not_found
 from deployments.models import Allocation
 from deployments.rules.states import TRANSFER_OPEN
 from deployments.volumes.disk_limits import list_free_disk_by_limit
+from deployments.volumes.messages import ReceiveRequest
 from deployments.volumes.removal import DISK_CLEANUP_TASK, delete_volume
 from deployments.volumes.selectors import map_mounting_allocations
-from deployments.volumes.site_messages import ReceiveRequest
 from node.machines.rules.quantities import format_byte_size
 from node.machines.rules.resources import Resources
 from node.machines.services.ledger import list_draining_reasons

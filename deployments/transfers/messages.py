@@ -6,8 +6,7 @@ from pydantic import Field
 
 from deployments.messages import REASON_CODE_HELP, REASON_FIELDS_HELP
 from deployments.rules.states import TransferState
-from deployments.volumes.messages import VolumeInfoRequest
-from deployments.volumes.site_messages import NAME_PATTERN
+from deployments.volumes.messages import NAME_PATTERN, VolumeInfoRequest
 from node.actors.rules.message import Message
 
 

@@ -35,9 +35,9 @@ from deployments.transfers.statements import (
     TransferStalled,
     TransferWaitsForWriters,
 )
+from deployments.volumes.messages import ReceiveRequest
 from deployments.volumes.removal import delete_volume
 from deployments.volumes.selectors import list_volume_mounts, map_mounting_allocations
-from deployments.volumes.site_messages import ReceiveRequest
 from node.machines.signals import capacity_freed
 from node.models import Volume
 from node.selectors import host_node

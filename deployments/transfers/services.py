@@ -1,6 +1,8 @@
-"""Transfers as rows: opened, finished, cancelled. A worker of the host node does the copying."""
+"""Transfers as rows: opened, finished, cancelled. A worker of the host node copies, or creates an empty volume."""
 
+import uuid
 from collections.abc import Collection
+from datetime import datetime
 from typing import Final
 
 from django.db import transaction
@@ -13,14 +15,18 @@ from capabilities.rules.statements import Statement
 from capabilities.statement_columns import build_reason_columns
 from deployments.formats.bundle import CACHES_VOLUME, FILES_VOLUME, MANAGED_VOLUMES
 from deployments.models import Transfer, Update, VolumeBackup
+from deployments.remote.services.routing import route_to_site
 from deployments.rules.states import TRANSFER_OPEN, TransferState
 from deployments.services.stop import ADVANCE_TASK
+from deployments.transfers import incoming
 from deployments.transfers.incoming import (
     require_free_volume_name,
     require_node_accepts_copy,
     require_space_for_copy,
 )
+from deployments.volumes.messages import KEEP, RECEIVE, ReceiveRequest
 from deployments.volumes.removal import delete_volume
+from deployments.worker_interfaces import WORKER_INTERFACES, ExecCommand
 from node.models import Node, Peer, Volume
 from node.pages.live import publish_live_update
 from node.peers.rules.delivery import build_no_stream_refusal
@@ -194,3 +200,32 @@ def announce_transfer(transfer: Transfer) -> None:
         enqueue_on_commit(ADVANCE_TASK, transfer.deployment_key, queue="orchestrator")
     for key in Update.objects.filter(pk=transfer.update_id or 0).values_list("deployment", flat=True):
         enqueue_on_commit(ADVANCE_TASK, key, queue="orchestrator")
+
+
+def create_empty_volume(owner: Identity, node: Node, name: str, now: datetime) -> Volume:
+    """Create the volume, and return its row. Raise Refusal if the node does not take it."""
+    if WORKER_INTERFACES.terminals is None:
+        raise Refusal("files_unavailable", "this process cannot work on volumes", status=503)
+    require_transfer_support(node)
+    require_transfer_target(node, owner, name, 0, replace=False)
+    request = ReceiveRequest(peer=node.peer_id, name=name, key=uuid.uuid4().hex)
+    if node.site:
+        with transaction.atomic():
+            row = incoming.lock_or_build_remote_volume(node, owner, name)
+        request.name = row.stored_as
+        route_to_site(node.site, RECEIVE, request.wire())
+        incoming.mark_copy_incoming(row, request, now)
+    else:
+        row = incoming.open_incoming_copy(node, owner, request, now)
+    try:
+        WORKER_INTERFACES.terminals.open_volume(
+            row.pk, ExecCommand(files="receive", argv=("/",))
+        ).close()  # this makes the folder
+        if not node.site:
+            return incoming.finalize_incoming_copy(node, owner, request, now)
+        route_to_site(node.site, KEEP, request.wire())
+    except Refusal:
+        delete_volume(row)
+        raise
+    incoming.mark_copy_complete(row, request, now)
+    return row

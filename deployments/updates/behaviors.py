@@ -31,6 +31,13 @@ from deployments.updates.discarded_files import (
     list_jobs_rerun_empty,
     list_unchanged_services,
 )
+from deployments.updates.next_version import (
+    RollbackOptions,
+    build_resize_change,
+    build_rollback_change,
+    build_scale_change,
+    list_rollback_notes,
+)
 from deployments.updates.preview import (
     ChangePreview,
     describe_what_stays,
@@ -38,10 +45,7 @@ from deployments.updates.preview import (
     preview_first_version,
     require_change_price_approval,
 )
-from deployments.updates.resize import build_resize_change
 from deployments.updates.rights import is_guest_author
-from deployments.updates.rollback import RollbackOptions, build_rollback_change, list_rollback_notes
-from deployments.updates.scale import build_scale_change
 from deployments.updates.services import (
     VersionChange,
     apply_version_change,
@@ -49,8 +53,8 @@ from deployments.updates.services import (
     load_stored_file,
     lock_existing_deployment,
 )
+from deployments.volumes.checks import require_external_volumes
 from deployments.volumes.descriptions import describe_volumes
-from deployments.volumes.external import require_external_volumes
 from deployments.volumes.services import require_no_new_shared_writers
 from node.actors.registry import Call, behavior
 

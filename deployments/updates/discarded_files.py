@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from deployments.ensemble.model import AllocationSpec, AllocationType, Ensemble
 from deployments.models import Allocation, Deployment
-from deployments.results.empty_starts import filter_jobs_starting_empty, list_jobs_starting_empty
+from deployments.results.checkpoints import filter_jobs_starting_empty, list_jobs_starting_empty
 from deployments.rules.states import ALLOCATION_TERMINAL, TERMINAL
 from deployments.rules.versions import normalize_immutable_fields
 from deployments.updates.rules.difference import Fate

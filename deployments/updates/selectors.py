@@ -30,7 +30,7 @@ from deployments.selectors import (
     describe_access_denial,
     visible_to,
 )
-from deployments.sharing.values import may_read_values
+from deployments.sharing.checks import may_read_values
 from deployments.submission.bundle_comparer import describe_changed_files
 from deployments.updates.rules.difference import Difference, Item, diff_ensembles
 from deployments.updates.rules.version_status import Standing, derive_version_status

@@ -12,7 +12,7 @@ from capabilities.rules.full_disk import require_free_disk
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.rules.statements import Statement
-from deployments.addresses.claims import claim_web_addresses
+from deployments.addresses.publishing import claim_web_addresses
 from deployments.bids.services.bidding import compute_demand
 from deployments.bids.services.predecessors import list_pending_predecessors
 from deployments.chains.waits import remount_awaited_results
@@ -32,12 +32,11 @@ from deployments.quotas.services import load_deployment_demand
 from deployments.rules import states
 from deployments.rules.overrides import Overrides
 from deployments.rules.references import NameOwners
-from deployments.secrets.generation import generate_missing_secrets
+from deployments.secrets.generated import generate_missing_secrets
 from deployments.shells.job_start import require_closed_shells
 from deployments.submission import gate
 from deployments.submission.kept_options import StoredFile
-from deployments.submission.references import resolve_name_owners
-from deployments.submission.services import record_version_notices, require_deployable
+from deployments.submission.services import record_version_notices, require_deployable, resolve_name_owners
 from deployments.submission.submitted_file import apply_site_defaults
 from deployments.submission.version_changes import ChangeTriggers, assign_revisions
 from deployments.updates.rights import GuestPermissions, is_guest_author, transfer_uploads_to_owner
@@ -51,13 +50,11 @@ from deployments.updates.selectors import (
     build_history_entries,
     defer_version_documents,
 )
-from deployments.versions.hours import schedule_running_hours
 from deployments.versions.selectors import load_version_allocations, load_version_ensemble
-from deployments.versions.services import create_next_version
+from deployments.versions.services import create_next_version, schedule_running_hours
+from deployments.volumes.checks import read_versions, require_external_volumes, require_no_new_network_shares
 from deployments.volumes.descriptions import VolumeDescription, describe_volumes
-from deployments.volumes.external import require_external_volumes
 from deployments.volumes.homes import list_mounted_volume_names
-from deployments.volumes.network_shares import read_versions, require_no_new_network_shares
 from deployments.volumes.services import require_no_new_shared_writers, require_single_writer
 from node.machines.rules.resources import Resources, sum_resource_amounts
 from node.machines.rules.succession import compute_resource_excess

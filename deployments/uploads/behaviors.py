@@ -1,4 +1,4 @@
-"""Upload of files in chunks, and their way to the sites that run a deployment.
+"""Behaviors that upload files in chunks, fetch a Git repository, and give files to the sites that need them.
 
 Whoever uploads asks first which chunks are missing. So an interrupted upload continues where it ended, and a changed
 folder sends only what is new. The names of all chunks follow from their content, so repeating a request is harmless.
@@ -18,6 +18,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.datasets.services import record_dataset_copies
 from deployments.formats.bundle import CHUNKS_PER_REQUEST_MAX, iter_chunk_sizes
 from deployments.formats.entries import BUNDLE_CHUNK_BYTES
+from deployments.formats.repository import Repository
 from deployments.lending.transfer_rate import GuestRateLimit
 from deployments.remote.allocation_messages import OfAllocation
 from deployments.remote.services.jobs import get_job_instance
@@ -28,6 +29,7 @@ from deployments.results.release import build_release_path, release_guest_result
 from deployments.results.versions import load_recorded_results
 from deployments.rules import states
 from deployments.rules.paths import build_allocation_path
+from deployments.secrets.services import add_git_login
 from deployments.uploads.messages import (
     AddParts,
     BundleRequest,
@@ -38,6 +40,8 @@ from deployments.uploads.messages import (
     Parts,
     ReleaseRequest,
     ReleaseResponse,
+    RepositoryRequest,
+    RepositoryResponse,
     ResultsResponse,
     SnapshotPartsRequest,
     SnapshotRequest,
@@ -46,6 +50,7 @@ from deployments.uploads.messages import (
 )
 from deployments.uploads.services import (
     complete_upload,
+    fetch_git_repository,
     get_results_source,
     get_snapshot_source,
     get_upload_store,
@@ -194,3 +199,19 @@ def ensemble_results_release(call: Call, request: ReleaseRequest) -> ReleaseResp
     """Tell the site that ran a job which results it may free: those that have arrived, or all of a deleted job."""
     release_guest_results(call.invoker.did, call.ensemble_id, request, call.now)
     return ReleaseResponse()
+
+
+@behavior("/dms/node/deployment/files/git", request=RepositoryRequest, response=RepositoryResponse)
+def files_git(call: Call, request: RepositoryRequest) -> RepositoryResponse:
+    """Fetch the files of a Git repository for the caller. This may take a minute."""
+    include = None if request.include is None else tuple(request.include)
+    repository = replace(Repository.parse(request.address), dockerfile=request.dockerfile, include=include)
+    fetched = fetch_git_repository(call.invoker, add_git_login(call.invoker, repository))
+    return RepositoryResponse(
+        bundle=fetched.bundle.digest,
+        type=fetched.bundle.type,
+        entries=fetched.bundle.entries,
+        size=fetched.bundle.size,
+        commit=fetched.commit,
+        left_out=list(fetched.left_out),
+    )

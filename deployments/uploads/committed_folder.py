@@ -1,19 +1,24 @@
-"""A stored folder, as `select_files` reads it."""
+"""A stored folder as `select_files` reads it, and the credentials in an archive, which must stay on this site."""
 
 import os
 import posixpath
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from typing import Final
 
 from capabilities.rules.refusal import Refusal
 from deployments.formats.entries import FILE, FOLDER, LINK, BundleEntry, decode_file_name
-from deployments.formats.selection.credentials import has_credential_content
+from deployments.formats.ignore import DMSIGNORE, IgnorePatterns
+from deployments.formats.selection.credentials import has_credential_content, is_credential_path
 from deployments.formats.selection.gitignore import GITIGNORE, GitScope
 from deployments.formats.selection.local_git_rules import LocalGitRules
-from deployments.formats.selection.model import FolderEntry
+from deployments.formats.selection.model import FolderEntry, Purpose, SelectionRequest
+from deployments.formats.selection.select import select_files
 from deployments.worker_interfaces import FileStore
 
 LINKS_MAX = 8
+
+NAMED_MAX: Final = 5
 
 
 class CommittedFolder:
@@ -64,3 +69,32 @@ class CommittedFolder:
 
     def _read_first_chunk(self, entry: BundleEntry) -> bytes:
         return next(self._store.content(entry), b"")  # a chunk is larger than an ignore file may be
+
+
+def list_archive_credentials(store: FileStore, entries: Sequence[BundleEntry]) -> tuple[str, ...]:
+    """Return the first credentials that no exception in `.dmsignore` sends. Raises Refusal for an invalid one."""
+    folder = CommittedFolder(store, entries)
+    included = list_named_exceptions(folder.read_ignore_file(DMSIGNORE), entries)
+    # An ensemble mounts the archive as it is, so its ignored files count, too.
+    request = SelectionRequest(purpose=Purpose.COPY, included=included, uses_dmsignore=False)
+    return tuple(omission.path for omission in select_files(folder, request).withheld_credentials[:NAMED_MAX])
+
+
+def list_named_exceptions(dmsignore: bytes | None, entries: Iterable[BundleEntry]) -> set[str]:
+    """Return the files and credentials that a `.dmsignore` sends. Another folder travels without its credentials."""
+    if not dmsignore:
+        return set()
+    files = {decode_file_name(entry.path) for entry in entries if entry.type == FILE}
+    exceptions = IgnorePatterns(dmsignore, DMSIGNORE).literal_exceptions
+    return {path for path in exceptions if path in files or is_credential_path(path)}
+
+
+def refuse_credentials(subject: str, paths: Sequence[str], *, remedy: str) -> None:
+    """Raise Refusal if there are any paths. `remedy` says how to do without them."""
+    if paths:
+        raise Refusal(
+            "credentials_withheld",
+            f"{subject} credentials, which are not sent unasked: {', '.join(paths[:NAMED_MAX])}",
+            status=422,
+            hint=f"to send one, write !PATH in the archive's {DMSIGNORE}; to do without them, {remedy}",
+        )

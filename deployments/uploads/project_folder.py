@@ -19,9 +19,13 @@ from deployments.formats.ignore import DMSIGNORE, DOCKERIGNORE
 from deployments.formats.selection.credentials import is_credential_path
 from deployments.formats.selection.model import Omission, Purpose, SelectionRequest
 from deployments.formats.selection.select import select_files
-from deployments.images.dockerfile.copied_paths import filter_copied
-from deployments.uploads.archive_credentials import list_named_exceptions, refuse_credentials
-from deployments.uploads.committed_folder import LINKS_MAX, CommittedFolder
+from deployments.images.dockerfile import filter_copied
+from deployments.uploads.committed_folder import (
+    LINKS_MAX,
+    CommittedFolder,
+    list_named_exceptions,
+    refuse_credentials,
+)
 from deployments.worker_interfaces import FileStore
 
 

@@ -32,8 +32,7 @@ from deployments.models import (
 )
 from deployments.results.retention import list_versions_to_keep
 from deployments.rules.states import ArrayState
-from deployments.uploads.archive_credentials import refuse_credentials
-from deployments.uploads.committed_folder import LINKS_MAX
+from deployments.uploads.committed_folder import LINKS_MAX, refuse_credentials
 from deployments.versions.pending_work import iter_planned_work
 from deployments.versions.selectors import (
     iter_outdated_specs,

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final
 
 from deployments.usage.rules import Line, Period, UsageAmounts, choose_usage_unit, format_usage_figure
-from node.pages.rules.columns import ColumnChart, build_column_chart, format_day_label
+from node.pages.rules.charts import ColumnChart, build_column_chart, format_day_label
 
 # Further lines share one colour.
 COLOURS: Final = 4

@@ -1,19 +1,20 @@
-"""Stores versions."""
+"""Stores versions, and keeps the running hours of a deployment equal to those of its desired version."""
 
 from datetime import datetime
 
 from django.db import transaction
 from django.db.models import Count, Max, Q
+from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from deployments.ensemble.document import serialize_ensemble
 from deployments.ensemble.graph import compute_start_levels
 from deployments.ensemble.model import COMPLETED, Ensemble
 from deployments.formats.attached_compose_file import detach_compose_file
-from deployments.models import Allocation, Deployment, Version
+from deployments.models import Allocation, Deployment, Schedule, Version
 from deployments.rules.overrides import Overrides
 from deployments.rules.states import Desired
-from deployments.versions.hours import schedule_running_hours
+from deployments.services.pause_marks import set_off_hours
 from deployments.versions.selectors import (
     find_compose_file,
     find_readable_ensemble,
@@ -147,3 +148,23 @@ def activate_version(deployment: Deployment, version: Version) -> None:
         level, awaited = depth[name], ensemble.allocations[name].ready_when == COMPLETED
         if stored != [level, awaited]:
             Allocation.objects.filter(pk=key).update(level=level, awaited_to_end=awaited)
+
+
+def schedule_running_hours(deployment: Deployment, ensemble: Ensemble) -> None:
+    """Store or delete the hours of a locked deployment, and make them due. A job follows its orchestrator instead."""
+    if deployment.site or deployment.series or not ensemble.timing.hours:
+        Schedule.objects.filter(service=deployment).delete()
+        if deployment.off_hours_at:
+            set_off_hours(deployment, None)
+        return
+    now = timezone.now()
+    values = {
+        "owner_id": deployment.owner_id,
+        "name": deployment.name,
+        "when": ensemble.timing.hours,
+        "time_zone": ensemble.timing.time_zone or "UTC",
+        "next_at": now,
+        "reckoned_at": now,
+        "agreed_limit": "",
+    }
+    Schedule.objects.update_or_create(service=deployment, defaults=values)

@@ -1,4 +1,4 @@
-"""Behaviors of volumes: list them with their sizes, create or delete one, and say whose one is."""
+"""Behaviors of volumes: list, create, delete and assign them, and answer an orchestrator about its own."""
 
 from capabilities.limits.locks import hold_cache_lock
 from capabilities.people.naming import filter_by_owned_name, require_owner_in_name
@@ -8,10 +8,13 @@ from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import can_see_all_deployments
 from deployments.browse.rules import CHANGING, validate_file_path
 from deployments.caches.services import clear_remote_cache
+from deployments.exec.services import create_exec_session
+from deployments.remote.allocation_messages import Done
 from deployments.rules.sharing import Level
 from deployments.rules.storage_consumers import StorageConsumers
-from deployments.transfers.empty_volume import create_empty_volume
-from deployments.volumes import removal
+from deployments.transfers.incoming import finalize_incoming_copy, open_incoming_copy
+from deployments.transfers.services import create_empty_volume
+from deployments.volumes import messages, removal
 from deployments.volumes import site_services as elsewhere
 from deployments.volumes.messages import (
     Declared,
@@ -28,6 +31,7 @@ from deployments.volumes.messages import (
     VolumeListResponse,
     VolumeMount,
 )
+from deployments.volumes.removal import delete_volume
 from deployments.volumes.selectors import (
     FILES,
     collect_volume_references,
@@ -36,7 +40,7 @@ from deployments.volumes.selectors import (
     require_volume_permission,
     volumes_visible_to,
 )
-from deployments.volumes.tickets import issue_volume_files_ticket
+from deployments.volumes.site_selectors import find_hosted_cache, list_hosted_volumes
 from deployments.worker_interfaces import ExecCommand
 from node.actors.registry import Call, behavior
 from node.machines.rules.instances import to_public_allocation_id
@@ -257,4 +261,113 @@ def _build_volume_item(row: Volume, users: StorageConsumers) -> VolumeItem:
         later=users.later,
         stopped=users.stopped,
         others=users.others,
+    )
+
+
+@behavior(messages.LIST, request=messages.StoredListRequest, response=messages.StoredList)
+def stored_list(call: Call, request: messages.StoredListRequest) -> messages.StoredList:
+    """List the volumes that the jobs of the calling site have on this one, with their sizes."""
+    whole = list_hosted_volumes(call.invoker).filter(incoming_at=None)
+    rows = list(whole.filter(pk__gt=request.after).order_by("pk")[: messages.AT_ONCE])
+    return messages.StoredList(
+        volumes=[
+            messages.StoredVolume(
+                peer=row.node.peer_id,
+                name=row.name,
+                used_bytes=row.used_bytes if row.measured_at else None,
+                missing=row.missing_at is not None,
+                last_allocation=row.last_allocation,
+                deployment_name=row.deployment_name,
+                allocation_name=row.allocation_name,
+                destination=row.destination,
+            )
+            for row in rows
+        ],
+        next=rows[-1].pk if len(rows) == messages.AT_ONCE else 0,
+    )
+
+
+@behavior(
+    messages.DELETE,
+    request=messages.DeleteRequest,
+    response=messages.Deleted,
+    changes=True,
+    audit="delete its volume {Name}",
+)
+def stored_delete(call: Call, request: messages.DeleteRequest) -> messages.Deleted:
+    """Delete a volume of the calling site with all its files. The request is refused while a job mounts it."""
+    row = find_hosted_cache(call.invoker, request.peer, request.name) or _require_volume(call, request)
+    delete_volume(row, call.invoker)
+    return messages.Deleted(used_bytes=row.used_bytes)
+
+
+@behavior(
+    messages.FILES,
+    request=messages.StoredFilesRequest,
+    response=VolumeFilesResponse,
+    changes=True,
+    audit="work on the files of its volume {Name}",
+)
+def stored_files(call: Call, request: messages.StoredFilesRequest) -> VolumeFilesResponse:
+    """Work on the files of a volume of the calling site. The response is a ticket for a WebSocket of this site."""
+    path, *numbers = request.command
+    command = ExecCommand(files=request.files, argv=(validate_file_path(path), *numbers))
+    return issue_volume_files_ticket(call, _require_volume(call, request), command, "/ws/site/exec/")
+
+
+@behavior(
+    messages.RECEIVE,
+    request=messages.ReceiveRequest,
+    response=messages.Receiving,
+    changes=True,
+    audit="copy its volume {Name} here",
+)
+def stored_receive(call: Call, request: messages.ReceiveRequest) -> messages.Receiving:
+    """Begin or continue the copy of a volume of the calling site. It counts as disk, and nothing can mount it."""
+    row = open_incoming_copy(_require_node(request), call.invoker, request, call.now)
+    return messages.Receiving(whole=not row.incoming_at)
+
+
+@behavior(
+    messages.KEEP,
+    request=messages.ReceiveRequest,
+    response=Done,
+    changes=True,
+    audit="finish the copy of its volume {Name}",
+)
+def stored_keep(call: Call, request: messages.ReceiveRequest) -> Done:
+    """Make a copy of the calling site a volume, because it is whole."""
+    finalize_incoming_copy(_require_node(request), call.invoker, request, call.now)
+    return Done(ok=True)
+
+
+def _require_node(request: messages.StoredName) -> Node:
+    node = Node.objects.filter(peer_id=request.peer).first()
+    if node is None:
+        raise Refusal("not_taken", f"this site has no machine {request.peer}", status=404)
+    return node
+
+
+def _require_volume(call: Call, request: messages.StoredName) -> Volume:
+    row = list_hosted_volumes(call.invoker).filter(node__peer_id=request.peer, name=request.name).first()
+    if row is None:
+        raise not_found("volume", request.name)
+    return row
+
+
+def issue_volume_files_ticket(
+    call: Call, volume: Volume, command: ExecCommand, socket_path: str
+) -> VolumeFilesResponse:
+    """Issue the ticket for work on the files of a volume. `socket_path` is the path of the WebSocket."""
+    session, ticket = create_exec_session(
+        allocation=None,
+        volume=volume,
+        owner=call.invoker,
+        command=command,
+        source=call.source,
+        remote_addr=call.remote_addr,
+        now=call.now,
+    )
+    return VolumeFilesResponse(
+        ticket=ticket, path=f"{socket_path}{ticket}/", expires_at=session.expires_at.isoformat()
     )

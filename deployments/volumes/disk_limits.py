@@ -6,7 +6,7 @@ from capabilities.models import Identity
 from deployments.volumes.selectors import load_disk_quota
 from node.machines.rules.quantities import format_byte_size
 from node.machines.rules.resources import Resources
-from node.machines.services.kept_containers import sum_kept_container_bytes
+from node.machines.services.disk_usage import sum_kept_container_bytes
 from node.machines.services.ledger import ledger
 from node.models import Node
 from node.selectors import find_onboarded_resources

@@ -10,11 +10,11 @@ from django.http import HttpRequest
 from capabilities.caller import get_caller_identity
 from capabilities.rules.hosts import is_loopback_host
 from deployments.consent.selectors import list_accepted_sites
-from deployments.pages.form.array_fields import read_nonblank_lines
+from deployments.pages.form.sections import read_nonblank_lines
 from deployments.secrets.selectors import load_usable_secrets
 from deployments.volumes.download import SOURCE_SCHEMES, WEB_SCHEMES, VolumeDownload, leaves_volume
+from deployments.volumes.messages import NAME_PATTERN
 from deployments.volumes.selectors import list_mountable_volumes
-from deployments.volumes.site_messages import NAME_PATTERN
 from node.models import Node, Volume
 
 LITERAL_INPUT: Final = {"autocomplete": "off", "autocapitalize": "off", "spellcheck": "false"}

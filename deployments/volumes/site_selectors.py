@@ -14,9 +14,8 @@ from capabilities.services import authorize
 from deployments.ensemble.model import Ensemble, VolumeSpec
 from deployments.formats.bundle import MANAGED_VOLUMES
 from deployments.models import Deployment
-from deployments.volumes.site_messages import FILES
+from deployments.volumes.messages import FILES
 from node.models import Node, Volume
-from node.volumes.caches import list_caches
 from node.volumes.person_keys import (
     append_person_key,
     build_keeper_id,
@@ -24,6 +23,7 @@ from node.volumes.person_keys import (
     derive_person_key,
     split_person_key,
 )
+from node.volumes.services import list_caches
 
 # The code with which a provider refuses a commit that counts on a volume which it does not have.
 MISSING = "volume_missing"

@@ -12,8 +12,8 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation, AllocationTombstone, Deployment, Part
 from deployments.rules import states
+from deployments.volumes.messages import StoredVolume
 from deployments.volumes.services import is_named_volume
-from deployments.volumes.site_messages import StoredVolume
 from node.machines.signals import capacity_freed
 from node.models import Node, Volume
 from node.pages.live import publish_live_update

@@ -3,7 +3,7 @@
 from django.urls import path
 
 from deployments.volumes import views
-from deployments.volumes.import_views import volume_download, volume_new, volume_upload
+from deployments.volumes.views import volume_download, volume_new, volume_upload
 
 urlpatterns = [
     path("", views.volume_list, name="volumes"),

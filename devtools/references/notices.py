@@ -1,7 +1,7 @@
 """The kinds of notices, with the occasions that `notices.toml` gives for each."""
 
 from devtools.references.tables import declared, page, table
-from node.notices.rules.kinds import NOTICE_KIND_INFO, Kind, Way, is_kind_enabled
+from node.notices.rules import NOTICE_KIND_INFO, Kind, Way, is_kind_enabled
 
 INTRODUCTION = """\
 # Notification types

@@ -3,10 +3,9 @@
 from pydantic import Field
 
 from capabilities.models import Identity, Organisation, Role
-from capabilities.people import join_requests
+from capabilities.people import services as join_requests
 from capabilities.people import services as teams
-from capabilities.people.join_requests import OpenOrganisation
-from capabilities.people.services import OrganisationEntry
+from capabilities.people.services import OpenOrganisation, OrganisationEntry
 from dmsweb.accounts import messages, roles, services
 from dmsweb.accounts.live import announce_identity_change
 from dmsweb.accounts.models import User

@@ -9,7 +9,7 @@ from django.db.models.signals import post_delete
 from django.dispatch import receiver
 
 from capabilities.models import Identity, TeamMembership
-from deployments.exec.ssh_logins import recheck_ssh_logins
+from deployments.exec.services import recheck_ssh_logins
 from node.pages.live import format_account_group, publish_live_update
 
 

@@ -25,13 +25,11 @@ from capabilities.rules.supplies import Holder
 from deployments.addresses.publishing import allows_anonymous_visit
 from deployments.addresses.routes import resolve_service_name
 from deployments.addresses.selectors import query_web_addresses, resolve_address_access
-from deployments.addresses.services import PortTicket, find_port_refusal
-from deployments.addresses.tokens import find_service_token
+from deployments.addresses.services import PortTicket, find_port_refusal, find_service_token
 from deployments.addresses.visits import find_address_allocation, find_visit
 from deployments.models import Access
 from dmsweb.accounts.token.services import find_api_token
-from dmsweb.sockets.access import UserAccess
-from dmsweb.sockets.watch import cancel_when_access_ends
+from dmsweb.sockets.access import UserAccess, cancel_when_access_ends
 from node.actors.rules.limits import compute_rate_limit_key
 from node.pages.live import format_account_group
 

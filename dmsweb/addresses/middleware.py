@@ -27,8 +27,8 @@ from deployments.worker_interfaces import OpenFailedError
 from dmsweb.addresses.domains import DOMAINS, PUBLIC_NAMES
 from dmsweb.addresses.gate import GATE, VisitKey, VisitRequiredError, format_visit_cookie_name
 from dmsweb.addresses.http import Message, Receive, Scope, Send, get_request_target, proxy_http_request
-from dmsweb.addresses.metered_request import MeteredRequest
-from dmsweb.addresses.rules import calls
+from dmsweb.addresses.meter import MeteredRequest
+from dmsweb.addresses.rules import headers as calls
 from dmsweb.addresses.rules.headers import (
     SAFE,
     Headers,

@@ -17,7 +17,7 @@ from deployments.worker_interfaces import OpenFailedError
 from dmsweb.addresses.http import ProxyClient, Receive, Scope, Send, Watch, get_request_target
 from dmsweb.addresses.rules.headers import SUBPROTOCOLS, Headers, rewrite_response_headers, split_header
 from dmsweb.addresses.rules.responses import InvalidResponseError, locate_head_end, parse_response_head
-from dmsweb.sockets.watch import ACCESS_ENDED, AccessEndedError
+from dmsweb.sockets.access import ACCESS_ENDED, AccessEndedError
 from workers.addresses.replicas import ReplicaConnector, connect_to_instance
 
 # The client library writes these itself.

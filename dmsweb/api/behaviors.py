@@ -20,7 +20,7 @@ from node.actors.dispatch import get_behavior
 from node.actors.invocation import can_invoke
 from node.actors.registry import REGISTRY, Behavior
 from node.actors.rules import shapes
-from node.actors.rules.impact import FIELD, build_warning_headers
+from node.actors.rules.headers import FIELD, build_warning_headers
 from node.pages.api_forms import ApiForm, build_api_url
 from node.pages.rest_actions import invoke_as_rest_caller, read_idempotency_key, read_impact, read_json_body
 

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from django.http import HttpRequest, HttpResponse
 
 from capabilities.config.numbers import NUMBERS
-from node.actors.rules.idempotency import KEY_HEADER, KEY_MAX_LENGTH, SUPPORT_HEADER
+from node.actors.rules.headers import KEY_HEADER, KEY_MAX_LENGTH, SUPPORT_HEADER
 
 KEY_PARAMETER = {
     "name": KEY_HEADER,

@@ -1,9 +1,11 @@
-"""Limits on the size and duration of request bodies, because Django's ASGI handler stores a whole body first."""
+"""Checks of a request before Django reads it: its head (RFC 9112), and the size and duration of its body."""
 
 import asyncio
 import json
+import re
 from collections.abc import Awaitable, Callable, MutableMapping
 from typing import Any
+from urllib.parse import unquote
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
@@ -13,6 +15,9 @@ Receive = Callable[[], Awaitable[MutableMapping[str, Any]]]
 Send = Callable[[MutableMapping[str, Any]], Awaitable[None]]
 # Django, uvicorn and Channels each have their own types for an ASGI application.
 Application = Callable[[Any, Any, Any], Awaitable[None]]
+
+
+ORIGIN = re.compile(rb"https?://[^/]*", re.IGNORECASE)
 
 
 class BodyRefusedError(Exception):
@@ -141,3 +146,33 @@ async def send_asgi_refusal(send: Send, refusal: Refusal) -> None:
     headers = [(b"content-type", b"application/problem+json"), (b"connection", b"close")]
     await send({"type": "http.response.start", "status": refusal.status, "headers": headers})
     await send({"type": "http.response.body", "body": json.dumps(refusal.to_problem()).encode()})
+
+
+class RequestHead:
+    """ASGI middleware that passes on only requests with a path and with one way to find the end of the body."""
+
+    def __init__(self, application: Application) -> None:
+        self._application = application
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Refuse the request, or pass it on with its path."""
+        if scope["type"] == "http":
+            if origin := ORIGIN.match(scope["raw_path"]):  # a server must accept a whole URL as the target
+                path = scope["raw_path"][origin.end() :] or b"/"
+                scope = {**scope, "raw_path": path, "path": unquote(path.decode("ascii"))}
+            if refusal := _find_refusal(scope):
+                await send_asgi_refusal(send, refusal)
+                return
+        await self._application(scope, receive, send)
+
+
+def _find_refusal(scope: Scope) -> Refusal | None:
+    # A service behind the site could believe the other length, and read the rest as a further request.
+    if {b"content-length", b"transfer-encoding"} <= {name for name, _ in scope["headers"]}:
+        detail = "the request has both Content-Length and Transfer-Encoding"
+        return Refusal("invalid_request", detail, hint="send only one of them")
+    if scope["method"] == "CONNECT":
+        return Refusal("invalid_request", "this site opens no tunnels", hint="do not use it as a proxy")
+    if not scope["path"].startswith("/") and (scope["method"], scope["path"]) != ("OPTIONS", "*"):
+        return Refusal("invalid_request", "the target of the request is no path", hint="begin it with /")
+    return None

@@ -14,7 +14,7 @@ from dmsweb.api.problems import CONTENT_TYPE
 from dmsweb.api.topics import TOPICS, get_api_topic
 from node.actors.impact import WATCHES
 from node.actors.registry import REGISTRY, Behavior
-from node.actors.rules import impact
+from node.actors.rules import headers
 from node.actors.rules.shapes import ShapeSchemaGenerator, build_annotation_schema
 from node.pages.rest_actions import STANDARD_ACTIONS, BehaviorAction, BehaviorViewSet
 
@@ -174,7 +174,7 @@ def add_behaviors(result: dict[str, Any], **kwargs: Any) -> dict[str, Any]:
         request = references[entry.request, "validation"]
         response = references[entry.response, "serialization"]
         if entry.path in WATCHES:
-            schemas[response["$ref"].rpartition("/")[2]]["properties"][impact.FIELD] = AFFECTED_WORK
+            schemas[response["$ref"].rpartition("/")[2]]["properties"][headers.FIELD] = AFFECTED_WORK
         paths[f"{PREFIX}{entry.path}"] = {"post": _build_operation(entry, request, response)}
     paths[uploads.ARCHIVE_PATH] = {"post": _build_upload_operation()}
     result["tags"] = [{"name": topic.name, "description": topic.description} for topic in TOPICS]

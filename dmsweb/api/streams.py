@@ -13,8 +13,13 @@ from django.http import HttpRequest, HttpResponseBase
 from capabilities.connections import close_database_connection
 from deployments.sharing.checks import AccessCheck, CheckedStream
 from dmsweb.api.limits import Application, Receive, Scope, Send
-from dmsweb.sockets.access import UserAccess, get_request_access
-from dmsweb.sockets.watch import AccessEndedError, build_access_recheck, cancel_when_access_ends
+from dmsweb.sockets.access import (
+    AccessEndedError,
+    UserAccess,
+    build_access_recheck,
+    cancel_when_access_ends,
+    get_request_access,
+)
 
 logger = logging.getLogger(__name__)
 # The key under which the scope of a request has its `StreamAccess`, if the response is a stream.

@@ -44,8 +44,13 @@ from dmsweb.api.limits import (
     send_asgi_json,
 )
 from dmsweb.api.parsing import FileParts
-from dmsweb.sockets.access import UserAccess, get_request_access
-from dmsweb.sockets.watch import AccessEndedError, build_access_recheck, cancel_when_access_ends
+from dmsweb.sockets.access import (
+    AccessEndedError,
+    UserAccess,
+    build_access_recheck,
+    cancel_when_access_ends,
+    get_request_access,
+)
 from node.actors.invocation import invoke
 from workers.uploads.store import BundleStore
 from workers.uploads.tar_upload import TarUpload

@@ -11,14 +11,13 @@ from capabilities.rules.refusal import Refusal
 from deployments.allocations.rules.assignments import ExecutionEnd
 from deployments.allocations.services.reports import record_allocation_end
 from deployments.models import Allocation
-from deployments.remote.services.part_responses import release_abandoned_part_claims
+from deployments.remote.services.part_messages import release_abandoned_part_claims
 from deployments.rules.failures import Cause
 from dmsweb.home import Home
 from node.backups.models import BackupRepository, Snapshot
-from node.backups.rules.snapshots import ListedSnapshot
+from node.backups.rules import ListedSnapshot
 from node.backups.selectors import parse_backup_schedule, require_backup_repository
-from node.backups.services import seal_repository_location
-from node.backups.snapshots import sync_snapshot_rows
+from node.backups.services import seal_repository_location, sync_snapshot_rows
 from node.models import Volume
 from node.selectors import host_node
 from node.wake import suppress_wakeups

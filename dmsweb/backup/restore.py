@@ -27,7 +27,7 @@ from dmsweb.backup.contents import LOGS
 from dmsweb.backup.sources import BackupSource
 from dmsweb.home import Home
 from dmsweb.launch import control
-lazy from dmsweb.backup import access, databases, datasets, rows, running_jobs
+lazy from dmsweb.backup import access, databases, rows
 lazy from dmsweb.database.schema import migrate_if_needed
 lazy from node.actors import nonces
 lazy from node.hosts.services import forget_all_hosts
@@ -143,8 +143,8 @@ def _prepare(
                 hint="the site is unchanged; try another backup, or the release that made this one",
             ) from error
         logs = manifest.get("logs", any(LOGS.match(name) for name in manifest["files"]))
-        originals = datasets.unpack_datasets(staged)
-        running_jobs.adopt_saved_checkpoints(manifest.get("checkpoints", ()))
+        originals = rows.unpack_datasets(staged)
+        rows.adopt_saved_checkpoints(manifest.get("checkpoints", ()))
         manifest["left_out"][:0] = rows.mark_rows_without_files((staged, home.root), logs=bool(logs))
         access_report = access.end_removed_access(replaced)
         forget_all_hosts()

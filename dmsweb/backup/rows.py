@@ -1,10 +1,19 @@
-"""Rows that stand for files of the home: a backup takes the only copies, and a restore marks what it lacks."""
+"""The only copies of files, which a backup takes along, and the rows that a restore marks for missing files.
 
-from collections.abc import Collection, Sequence
-from datetime import timedelta
+An original is a tree with links, owners and any names, which may be too large for a second copy on the disk. So restic
+reads the stores where they are. An archive has only plain files, and gets the content of each version as one stream.
+
+A backup takes a snapshot of each, and leaves nothing of it on the running site, where it would take the job's disk.
+A restore makes it the copy with which the job continues.
+"""
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
 from pathlib import Path
-from typing import Final
+from typing import IO, BinaryIO, Final
 
+from django.conf import settings
 from django.db import connection
 from django.db.models import Q
 from django.utils import timezone
@@ -15,8 +24,12 @@ from capabilities.rules.refusal import Refusal
 from capabilities.statement_columns import build_event_columns
 from deployments.code.rules.retention import derive_lasting_digest
 from deployments.code.uploads import list_job_upload_digests
+from deployments.formats.archives import open_chunk_stream
+from deployments.formats.bundle import DATASETS_VOLUME
+from deployments.formats.entries import BUNDLE_CHUNK_BYTES, FILE, BundleEntry
 from deployments.logs.rules.text import build_log_notice
 from deployments.models import Allocation, DatasetVersion, DeploymentEvent, ResultsVersion, VmImage
+from deployments.results.copies import list_running_attempts, record_results_copy
 from deployments.results.retention import (
     build_starting_point_filter,
     is_handed_over,
@@ -27,27 +40,35 @@ from deployments.results.statements import NOT_IN_BACKUP, LogsNotInBackup, Resul
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.uploads.services import list_file_digests_in_use, list_rollback_file_digests
+from dmsweb.backup.archive import BackupFile, SavedCheckpoint
 from dmsweb.backup.contents import BackupOmission
 from node.backups.selectors import list_unfinished_backup_runs
 from node.backups.services import read_site_did_column
 from node.models import SiteStorage
 from node.pages.rules.formats import format_count
+from node.selectors import local_node
 from node.volumes.person_keys import extract_owner_folder
-from workers.datasets.store import DatasetStore
+from workers.datasets.store import PLACES, DatasetStore
+from workers.executors.base import ExecutorError
 from workers.logs.files import MISSING
 from workers.logs.storage import get_attempt_folder
 from workers.results.conversion import measure_archives
+from workers.results.snapshots import take_single_snapshot
+from workers.results.store import ResultsStore
 from workers.storage import attempts
 from workers.storage.chunks import list_guest_folders
 from workers.storage.objects import reconcile_stored_objects
 from workers.streams.node import is_sibling_node
-from workers.uploads.store import BundleStore, list_store_folders
+from workers.uploads.removal import remove_folder
+from workers.uploads.store import INDEX, BundleStore, list_store_folders
 
 IN_STORAGE: Final = "the uploads, datasets, VM images, results, logs and templates in the storage"
 NO_DATASET: Final = f"its files were {NOT_IN_BACKUP}: publish it again with {DMS} volumes publish"
 NO_IMAGE: Final = (
     f"its file was {NOT_IN_BACKUP}: delete it, and add it again with {DMS} deployments vm image add"
 )
+
+CONTENT: Final = "content"
 
 
 def collect_vm_image_files(home: Path) -> dict[str, Path]:
@@ -228,3 +249,159 @@ def _mark_logs() -> None:
         folder = get_attempt_folder(allocation, allocation.attempt)
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         (folder / MISSING).write_bytes(build_log_notice(f"log not kept: it was {NOT_IN_BACKUP}")[2])
+
+
+@dataclass(frozen=True, slots=True)
+class DatasetContent:
+    """The files of a version, one after the other; implements `dmsweb.backup.archive.BackupFile`."""
+
+    store: DatasetStore
+    digest: str
+
+    def open(self, mode: str) -> IO[bytes]:
+        """Return the stream. Reading raises Refusal if the original is damaged or has just been withdrawn."""
+        return open_chunk_stream(self._iter_chunks())
+
+    def _iter_chunks(self) -> Iterator[bytes]:
+        try:
+            for entry in self.store.read_entries(self.digest):
+                if entry.type == FILE:
+                    yield from self.store.content(entry)
+        except Refusal as refusal:
+            raise Refusal(
+                refusal.code,
+                f"the dataset in {self.store.get_bundle_folder(self.digest)} cannot be read",
+                status=409,
+                hint="if it was just withdrawn, try again; otherwise withdraw it, or use --no-data",
+            ) from None
+
+
+class UnpackingStore(DatasetStore):
+    """Makes the tree of one version from the stream that `DatasetContent` gave."""
+
+    def __init__(self, root: Path, stream: BinaryIO) -> None:
+        super().__init__(root)
+        self._stream = stream
+
+    def content(self, entry: BundleEntry) -> Iterator[bytes]:
+        """Yield the next file of the stream."""
+        for offset in range(0, entry.size, BUNDLE_CHUNK_BYTES):
+            yield self._stream.read(min(BUNDLE_CHUNK_BYTES, entry.size - offset))
+
+
+def list_dataset_folders(home: Path) -> list[Path]:
+    """Return the stores of all owners."""
+    return sorted(home.glob(f"work/volumes/*/{DATASETS_VOLUME}"))
+
+
+def collect_dataset_files(home: Path) -> dict[str, BackupFile]:
+    """Return the lists and the content of all complete originals, by their names in an archive."""
+    files: dict[Path, BackupFile] = {}
+    for store in map(DatasetStore, list_dataset_folders(home)):
+        for digest in store.list_bundle_digests():
+            folder = store.get_bundle_folder(digest)
+            if (folder / INDEX).exists() and (folder / PLACES).exists():
+                chunks = (
+                    Path(store.locate_chunk(name)) for name in (digest, *store.read_bundle(digest).list)
+                )
+                files |= {path: path for path in (*chunks, folder / INDEX)}
+                files[folder / CONTENT] = DatasetContent(store, digest)
+            else:
+                files |= {path: path for path in store.list_bundle_files(digest)}
+    return {path.relative_to(home).as_posix(): file for path, file in files.items()}
+
+
+def unpack_datasets(staged: Path) -> list[str]:
+    """Make the originals in a restored home usable, and return their paths. Those that are not whole are deleted."""
+    paths: list[Path] = []
+    for store in map(DatasetStore, list_dataset_folders(staged)):
+        for digest in store.list_bundle_digests():
+            folder = store.get_bundle_folder(digest)
+            if _unpack_version(store, digest):
+                paths.append(folder)
+            else:
+                remove_folder(folder)
+        paths[:0] = store.root.glob("parts/*/*")
+    return [path.relative_to(staged).as_posix() for path in paths]
+
+
+def _unpack_version(store: DatasetStore, digest: str) -> bool:
+    """Return whether a version is whole. It may have been published or withdrawn in the middle of the backup."""
+    folder = store.get_bundle_folder(digest)
+    try:
+        if (content := folder / CONTENT).exists():
+            with content.open("rb") as stream:
+                UnpackingStore(store.root, stream).ensure_tree(digest)
+            content.unlink()
+        if not (folder / PLACES).exists():
+            return bool(store.list_bundle_files(digest))
+        store.verify(digest)
+    except Refusal:
+        return False
+    return True
+
+
+@dataclass(slots=True)
+class RunningJobsBackup:
+    """The snapshots, their files by the names in a backup, and a sentence for each job that has none."""
+
+    checkpoints: list[SavedCheckpoint] = field(default_factory=list)
+    files: dict[str, Path] = field(default_factory=dict)
+    problems: list[str] = field(default_factory=list)
+
+
+def save_running_jobs(scratch: Path, progress: Callable[[str], None]) -> RunningJobsBackup:
+    """Take the snapshots into a folder of the home. A job that fails does not hold up the others."""
+    backup = RunningJobsBackup()
+    for number, job in enumerate(_iter_local_jobs()):
+        label = f"{job.deployment.name} of {job.owner}"
+        progress(f"reading the results of the running job {label}")
+        store, taken_at = ResultsStore(scratch / str(number)), timezone.now()
+        try:
+            snapshot = take_single_snapshot(job, store)
+        except (Refusal, ExecutorError, OSError, EOFError, ValueError) as error:
+            store.clean((), older_s=0)
+            if list_running_attempts().filter(pk=job.pk, attempt=job.attempt).exists():
+                backup.problems.append(f"the results of the running job {label} cannot be read: {error}")
+            continue
+        if not snapshot.bundle:
+            continue
+        place = ResultsStore.for_job(job).root.relative_to(settings.DMS_HOME.root)
+        for path in store.list_bundle_files(snapshot.bundle):
+            backup.files[(place / path.relative_to(store.root)).as_posix()] = path
+        backup.checkpoints.append(
+            SavedCheckpoint(
+                allocation=job.pk,
+                attempt=job.attempt,
+                digest=snapshot.bundle,
+                size_bytes=store.read_bundle(snapshot.bundle).size,
+                places=list(snapshot.places),
+                taken_at=taken_at.isoformat(),
+            )
+        )
+    return backup
+
+
+def _iter_local_jobs() -> Iterator[Allocation]:
+    """Yield the site's own jobs on this machine. It has copies of those that run on others."""
+    jobs = list_running_attempts().filter(deployment__site="", spec__results__isnull=False)
+    for job in jobs.select_related("deployment", "owner", "node__identity"):
+        if job.node == local_node() and job.parsed_spec.results and job.abilities.copies_running_results:
+            yield job
+
+
+def adopt_saved_checkpoints(checkpoints: Iterable[SavedCheckpoint]) -> None:
+    """Let the jobs of a restored site continue with their snapshots, unless their containers turn out to exist."""
+    for checkpoint in checkpoints:
+        attempt = list_running_attempts().filter(pk=checkpoint["allocation"], attempt=checkpoint["attempt"])
+        if (job := attempt.first()) is None:
+            continue  # it ended before the database was saved, which therefore has its final results
+        record_results_copy(
+            job,
+            digest=checkpoint["digest"],
+            size_bytes=checkpoint["size_bytes"],
+            places=checkpoint["places"],
+            taken_at=datetime.fromisoformat(checkpoint["taken_at"]),
+        )
+        # The results of earlier attempts are older than the snapshot. Those of this attempt would be newer.
+        attempt.exclude(resume=None).update(checkpoint=checkpoint["digest"], results_since=job.attempt)

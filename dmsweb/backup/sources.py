@@ -12,8 +12,7 @@ from deployments.formats.bundle import DATASETS_VOLUME
 from dmsweb.backup import archive
 from dmsweb.backup.archive import BackupManifest
 from dmsweb.home import Home
-from node.backups.rules.location import RepositoryLocation
-from node.backups.rules.snapshots import ListedSnapshot, select_site_snapshot
+from node.backups.rules import ListedSnapshot, RepositoryLocation, select_site_snapshot
 from workers.backups.restic import Restic
 lazy from dmsweb.backup import recovery
 

@@ -8,10 +8,10 @@ from django.utils import timezone
 
 from capabilities.connections import close_database_connection
 from capabilities.rules.refusal import Refusal
-from dmsweb.backup.repository import run_repository_backup
-from dmsweb.backup.verification import verify_backups
+from dmsweb.backup.repository import run_repository_backup, verify_backups
 from node.backups.models import BackupRun
-from node.backups.runs import (
+from node.backups.selectors import list_unfinished_backup_runs
+from node.backups.services import (
     QUEUE,
     WORK,
     Kind,
@@ -21,7 +21,6 @@ from node.backups.runs import (
     requeue_backup_run,
     start_next_backup_run,
 )
-from node.backups.selectors import list_unfinished_backup_runs
 from node.workers.stopping import Interrupted
 from workers.runtime.pool import Lane, send_once
 from workers.runtime.task_locks import run_exclusively

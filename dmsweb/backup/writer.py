@@ -29,15 +29,16 @@ from dmsweb.backup.contents import (
     BackupOmission,
     scan_backup_contents,
 )
-from dmsweb.backup.datasets import collect_dataset_files
 from dmsweb.backup.rows import (
+    RunningJobsBackup,
     collect_all_bundle_files,
+    collect_dataset_files,
     collect_uploaded_files,
     collect_vm_image_files,
     list_results_digests,
     list_storage_omissions,
+    save_running_jobs,
 )
-from dmsweb.backup.running_jobs import RunningJobsBackup, save_running_jobs
 from dmsweb.database import schema
 from dmsweb.home import Home
 from node.backups.services import read_site_did_column

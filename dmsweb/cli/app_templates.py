@@ -9,8 +9,8 @@ import click
 from deployments.app_templates.rules import summarize_template_names
 from dmsweb.cli.common.behavior_commands import Cells, call_and_print, call_and_print_table
 from dmsweb.cli.common.command_line import invoke_command
+from dmsweb.cli.common.deploy_options import on_option
 from dmsweb.cli.common.impact import confirm
-from dmsweb.cli.common.on_option import on_option
 from dmsweb.cli.common.output import build_table
 from dmsweb.cli.common.session import Session, cli_command, create_command_group, make_yes_option
 from dmsweb.cli.files.folder_option import FolderOrRepository, include_option
@@ -18,7 +18,7 @@ from dmsweb.client import answers
 from dmsweb.client.selection.upload import UploadOptions
 from dmsweb.client.uploads.repository import FETCH_S
 from dmsweb.client.uploads.upload import prepare_upload, upload_or_fetch_folder
-from node.actors.rules.impact import AFFECTS_WORK
+from node.actors.rules.headers import AFFECTS_WORK
 
 template = create_command_group("template", help="Deploy a template, or add templates from Git repositories.")
 TEMPLATES: Final = "/dms/node/deployment/list/templates"

@@ -10,8 +10,7 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.metrics.rules.numbers import format_value
-from dmsweb.cli.common.listing import GAP
-from dmsweb.cli.common.output import Output, build_table
+from dmsweb.cli.common.output import GAP, Output, build_table
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.client import answers
 from dmsweb.client.comparison import Comparison, Goal, fetch_comparison

@@ -14,9 +14,7 @@ from dmsweb.cli.common.session import (
     target_node_option,
 )
 from dmsweb.client import answers
-from node.firewall.rules.egress import Reach
-from node.firewall.rules.openings import EXAMPLES
-from node.firewall.rules.policy import GUESTS
+from node.firewall.rules.policy import EXAMPLES, GUESTS, Reach
 from node.firewall.rules.standing import ACCEPT, COVER, State
 
 firewall = create_command_group("firewall", help="Show and set what the workloads on a node can reach.")

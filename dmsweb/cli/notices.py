@@ -12,8 +12,7 @@ from dmsweb.cli.common.behavior_commands import Cells, call_and_print, call_and_
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, Output, build_table, format_timestamp
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.client import answers
-from node.notices.rules.addresses import ADDRESS_MAX
-from node.notices.rules.kinds import Kind
+from node.notices.rules import ADDRESS_MAX, Kind
 
 TEST_WAIT_S: Final = 60.0
 POLL_S: Final = 0.3

@@ -1,12 +1,16 @@
-"""Passes the messages and the progress of the Python API to the caller's functions."""
+"""The session of a `Client`, which passes messages and progress to the caller's functions."""
 
 import logging
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 
-from dmsweb.client.reporting import ByteCounter
+from dmsweb.client.saved_login import apply_saved_login
+from dmsweb.client.session import ByteCounter, Reporter, SiteSession
+from dmsweb.client.transport import Transport
+from dmsweb.home import Home
+from node.actors.rules.headers import FIELD
 
 # Only `warn` logs above INFO: Python prints warnings even if a program has not set up logging.
 logger = logging.getLogger("dmsweb.client")
@@ -74,3 +78,25 @@ class _CallbackCounter:
             self.done += size
             if size and self._on_progress is not None:
                 self._on_progress(Progress(self._label, self.done, self._total))
+
+
+class ApiSession(SiteSession):
+    """The site at `url`, else that of the saved login, else the one that runs in `home`."""
+
+    def __init__(self, home: Home, url: str, token: str, output: Reporter, outage_timeout_s: float) -> None:
+        self.output = output
+        self.home = home
+        self.outage_timeout_s = outage_timeout_s
+        url, token = apply_saved_login(home, url, token)
+        self._transport = Transport.connect(home, url, token)
+
+    @property
+    def client(self) -> Transport:
+        """The connection to the site."""
+        return self._transport
+
+    def _invoke(self, path: str, payload: Mapping[str, object], timeout_s: float | None) -> object:
+        response = self.client.call(path, payload, timeout_s=timeout_s)
+        for warning in response.get(FIELD, ()):
+            self.output.log(f"warning: {warning}")
+        return response

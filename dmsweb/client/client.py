@@ -14,10 +14,9 @@ from deployments.ensemble.text.shorthand import ShorthandError
 from deployments.formats.answers import RIGHTS_PATH
 from deployments.rules.states import UNFINISHED
 from dmsweb.client import answers, arguments
-from dmsweb.client.api_session import ApiSession
 from dmsweb.client.arguments import Awaited, Command, Duration, Grid, StrPath, list_texts
 from dmsweb.client.arrays import build_array_fields, fetch_array_info
-from dmsweb.client.callbacks import CallbackReporter, Progress
+from dmsweb.client.callbacks import ApiSession, CallbackReporter, Progress
 from dmsweb.client.comparison import Comparison, Goal, fetch_comparison
 from dmsweb.client.errors import InvalidArgument, add_hints_to_refusals
 from dmsweb.client.job import Job

@@ -20,9 +20,8 @@ from dmsweb.client.instances import (
     format_machine_name,
 )
 from dmsweb.client.job_code import FetchedCode, fetch_code, format_code_difference
-from dmsweb.client.job_resources import fetch_job_use, fetch_newest_results
+from dmsweb.client.job_resources import fetch_job_use, fetch_metrics, fetch_newest_results
 from dmsweb.client.logs import follow_log_lines, read_log_lines
-from dmsweb.client.metrics import fetch_metrics
 from dmsweb.client.results.downloader import ResultsDownloader, fetch_copy_notice
 from dmsweb.client.results.mapping import ResultMapping
 from dmsweb.client.session import SiteSession

@@ -1,4 +1,4 @@
-"""Reads the newest results of a job, and what it uses."""
+"""Reads the newest results of a job, its resource use, and the curves of its metrics."""
 
 from dmsweb.client import answers
 from dmsweb.client.session import SiteSession
@@ -14,3 +14,11 @@ def fetch_job_use(session: SiteSession, allocation_id: str) -> answers.JobUse:
     """Return what an allocation uses, and what its deployment has cost. Raises Refusal."""
     use: answers.JobUse = session.get(f"/allocations/{allocation_id}/use/")
     return use
+
+
+def fetch_metrics(session: SiteSession, allocation: str, *, wait: bool = False) -> answers.JobMetrics:
+    """Return the curves of an allocation. With `wait`, ask again until long files have been read to their ends."""
+    while True:
+        metrics: answers.JobMetrics = session.get(f"/allocations/{allocation}/results/metrics/")
+        if not (wait and metrics["is_reading"]):
+            return metrics

@@ -7,7 +7,7 @@ from http import HTTPStatus
 
 from capabilities.rules.backoff import compute_backoff_s
 from capabilities.rules.refusal import Refusal
-from node.actors.rules.idempotency import IN_PROGRESS
+from node.actors.rules.headers import IN_PROGRESS
 
 # Refusals after which the same request may succeed, and for how long it is repeated.
 TRANSIENT_CODES = frozenset(

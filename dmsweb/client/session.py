@@ -1,10 +1,12 @@
-"""The requests to a site that the command line and the Python API share."""
+"""The session that the command line and the Python API share: required and optional requests, and progress."""
 
 import math
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Any, Final, Protocol
 from urllib.parse import quote
 
 from capabilities.rules.refusal import Refusal
@@ -13,9 +15,36 @@ from deployments.logs.rules.frames import Frame
 from dmsweb.client import answers
 
 if TYPE_CHECKING:
-    from dmsweb.client.reporting import Reporter
     from dmsweb.client.transport import Transport
     from dmsweb.home import Home
+
+
+NAMED_MAX: Final = 6
+
+
+class ByteCounter(Protocol):
+    """Counts the bytes of one transfer, also from several threads."""
+
+    done: int
+
+    def add(self, size: int) -> None:
+        """Count bytes that have arrived."""
+
+
+class Reporter(Protocol):
+    """Receives what a person may want to know while work goes on."""
+
+    def log(self, text: str) -> None:
+        """Report a step or a warning."""
+
+    def warn(self, message: str, hint: str) -> None:
+        """Report what must not go unnoticed, such as a secret in an upload."""
+
+    def report_problem(self, text: str) -> None:
+        """Report a failure after which the rest of the work goes on."""
+
+    def track_transfer(self, label: str, total: int = 0) -> AbstractContextManager[ByteCounter]:
+        """Return the counter of a transfer. `total` is 0 if its size is unknown."""
 
 
 class SiteSession(ABC):
@@ -98,3 +127,34 @@ class SiteSession(ABC):
     def log(self, path: str, **params: Any) -> Iterator[Frame]:
         """Yield the frames of a log below /api/v1, as `Transport.log` does."""
         return self.client.log(path, **params)
+
+
+def join_first[Item](items: Sequence[Item], format_item: Callable[[Item], str]) -> str:
+    """Return the first few items as a list for people, with the number of the others."""
+    more = f" and {len(items) - NAMED_MAX:,} more" if len(items) > NAMED_MAX else ""
+    return ", ".join(map(format_item, items[:NAMED_MAX])) + more
+
+
+def is_missing_or_forbidden(refusal: Refusal) -> bool:
+    """Say whether the site does not have what was asked for, or denies it the caller."""
+    return refusal.status in (HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND)
+
+
+@contextmanager
+def suppress_missing_or_forbidden() -> Iterator[None]:
+    """Leave the block silently if its question is about something lacking. Any other Refusal ends the verb."""
+    try:
+        yield
+    except Refusal as refusal:
+        if not is_missing_or_forbidden(refusal):
+            raise
+
+
+@contextmanager
+def warn_on_refusal(output: Reporter, warning: str) -> Iterator[None]:
+    """Leave the block after any Refusal, in a verb that also works without a site. After a fault, print `warning`."""
+    try:
+        yield
+    except Refusal as refusal:
+        if not is_missing_or_forbidden(refusal) and refusal.code != "site_down":
+            output.log(f"{warning}: {refusal.detail}")

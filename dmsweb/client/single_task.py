@@ -9,9 +9,10 @@ from typing import Any, Final
 
 from deployments.ensemble.choices import FREE, LIMIT, OFFER
 from deployments.ensemble.job_defaults import SINGLE_JOB_NAME, add_job_variables, derive_job_name
-from deployments.ensemble.text.gpu_shorthand import RAM_WITH_GPU, parse_gpus
 from deployments.ensemble.text.shorthand import (
+    RAM_WITH_GPU,
     ShorthandError,
+    parse_gpus,
     parse_port_shorthand,
     parse_volume_shorthand,
 )

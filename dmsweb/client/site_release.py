@@ -2,8 +2,7 @@
 
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import RELEASE, is_older_release
-from dmsweb.client.optional_requests import suppress_missing_or_forbidden
-from dmsweb.client.session import SiteSession
+from dmsweb.client.session import SiteSession, suppress_missing_or_forbidden
 
 UPGRADE_HINT = "upgrade the site, or use the client of its release"
 

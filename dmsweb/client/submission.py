@@ -6,8 +6,7 @@ from typing import Any, Final, cast
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.client import answers
-from dmsweb.client.optional_requests import suppress_missing_or_forbidden
-from dmsweb.client.session import SiteSession
+from dmsweb.client.session import SiteSession, suppress_missing_or_forbidden
 from node.profile.rules.money import ABOVE_LIMIT
 lazy from deployments.ensemble.parse import parse_ensemble
 

@@ -27,22 +27,22 @@ from dmsweb.client.connections import (
     CERTIFICATE_UNTRUSTED,
     CHUNK_BYTES,
     Params,
+    Proxy,
     RequestBody,
     build_proxy_refusal,
     create_connection_pool,
     encode_query,
+    find_proxy,
     locate_authorities,
     translate_http_error,
 )
 from dmsweb.client.errors import SiteRefusal
-from dmsweb.client.proxies import Proxy, find_proxy
 from dmsweb.client.retry import GATEWAY_STATUSES, is_response_lost, repeat_keyed_request, retry_lost_response
 from dmsweb.client.saved_login import SavedLogin
 from dmsweb.client.time_limit import send_within_limit
 from dmsweb.home import Home
 from dmsweb.launch.processes.members import list_site_urls
-from node.actors.rules.idempotency import IN_PROGRESS, KEY_HEADER, SUPPORT_HEADER
-from node.actors.rules.impact import ASK, CONFIRM_HEADER
+from node.actors.rules.headers import ASK, CONFIRM_HEADER, IN_PROGRESS, KEY_HEADER, SUPPORT_HEADER
 
 CONNECT_TIMEOUT_S = 5.0
 READ_TIMEOUT_S = 60.0

@@ -10,7 +10,7 @@ from django.shortcuts import render
 from django.urls import reverse
 from django.views.decorators.http import require_safe
 
-from dmsweb.accounts.device.links import build_login_link
+from dmsweb.accounts.device.services import build_login_link
 from dmsweb.client_package.wheel import Wheel, build_client_wheel
 from node.peers.services.peers import read_own_tls_fingerprint
 

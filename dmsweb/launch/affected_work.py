@@ -14,7 +14,7 @@ lazy import django
 from dmsweb.home import Home
 from dmsweb.launch import site_addresses
 from dmsweb.launch.hosts import membership
-lazy from deployments.needs.removal_warnings import preview_leaving, preview_site_end
+lazy from deployments.needs.previews import preview_leaving, preview_site_end
 lazy from dmsweb.setup.worker_node import find_own_node
 lazy from node.hosts.models import Host
 

@@ -20,7 +20,7 @@ from dmsweb.launch.preparation import PreparationResult
 from dmsweb.launch.processes import recipes
 from dmsweb.launch.processes.child import ProcessRecipe
 from dmsweb.launch.report import StartupError
-from node.hosts.rules.lease import TERM_VARIABLE
+from node.hosts.rules import TERM_VARIABLE
 from node.peers.rules import hosting
 
 OTHER_RELEASE_HINT = (

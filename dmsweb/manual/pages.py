@@ -1,4 +1,4 @@
-"""Turns the Markdown of a page into HTML and into sections for the search.
+"""The manual's table of contents, its pages as HTML, and the search in their sections.
 
 A process does so when somebody first reads the page, so the manual needs no build and adds nothing to a site's start.
 """
@@ -6,10 +6,11 @@ A process does so when somebody first reads the page, so the manual needs no bui
 import posixpath
 import re
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cache
 from itertools import pairwise
+from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
@@ -17,10 +18,26 @@ from django.urls import reverse
 from django.utils.safestring import SafeString
 lazy from markdown_it import MarkdownIt
 
-from dmsweb.manual.contents import map_attachments, map_page_sources, read_page
+from capabilities.rules.product import CHANGELOG, ROOT
 
 if TYPE_CHECKING:
     from markdown_it.token import Token
+
+
+DOCS = ROOT / "docs"
+# Contributors read these pages in the repository. They are no part of the manual.
+DEVELOPMENT = DOCS / "development"
+CONTENTS = "contents"
+CHANGELOG_PAGE = "changelog"
+COMMENT_LINE = re.compile(r"^<!--.*-->\n", re.MULTILINE)
+HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
+# | [Title](folder/name.md) | topic |
+ROW = re.compile(r"^\| (.+) \| (.+) \|$", re.MULTILINE)
+LINK = re.compile(r"\[([^\]]+)\]\(([\w/-]+)\.md\)")
+
+
+WORDS_MAX = 8
+EXCERPT_BEFORE, EXCERPT_LENGTH = 60, 240
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,3 +153,117 @@ def _resolve_link(target: str, folder: str) -> str:
     if name in map_page_sources():
         return reverse("help-page", args=[name], fragment=parts.fragment or None)
     return reverse("help-file", args=[path]) if path in map_attachments() else ""
+
+
+@dataclass(frozen=True, slots=True)
+class ContentsEntry:
+    """One page in the table of contents."""
+
+    name: str
+    title: str
+    topic: str
+
+
+@dataclass(frozen=True, slots=True)
+class Chapter:
+    """The pages for one thing that people want to do."""
+
+    title: str
+    entries: tuple[ContentsEntry, ...]
+
+
+@cache
+def load_chapters() -> tuple[Chapter, ...]:
+    """Return each heading of the contents whose table lists pages."""
+    _, *parts = HEADING.split(read_page(CONTENTS))
+    parsed = (
+        Chapter(title, _parse_entries(text)) for title, text in zip(parts[::2], parts[1::2], strict=True)
+    )
+    return tuple(chapter for chapter in parsed if chapter.entries)
+
+
+def _parse_entries(text: str) -> tuple[ContentsEntry, ...]:
+    return tuple(
+        ContentsEntry(name, title, topic.replace("`", ""))
+        for links, topic in ROW.findall(text)
+        for title, name in LINK.findall(links)
+    )
+
+
+def find_chapter(name: str) -> Chapter | None:
+    """Return the chapter that lists the page."""
+    return next(
+        (chapter for chapter in load_chapters() if any(entry.name == name for entry in chapter.entries)), None
+    )
+
+
+@cache
+def map_page_sources() -> dict[str, Path]:
+    """Return the Markdown of each page by its name. Addresses are looked up here, and never joined to a path."""
+    paths = sorted(path for path in DOCS.rglob("*.md") if not path.is_relative_to(DEVELOPMENT))
+    pages = {path.relative_to(DOCS).with_suffix("").as_posix(): path for path in paths}
+    return pages | {CHANGELOG_PAGE: CHANGELOG}
+
+
+def read_page(name: str) -> str:
+    """Return the Markdown of a page, with links that work within the manual."""
+    path = map_page_sources()[name]
+    markdown = read_root_page(path) if path.parent == ROOT else path.read_text(encoding="utf-8")
+    return redirect_changelog_links(markdown)
+
+
+def read_root_page(path: Path) -> str:
+    """Return a page that lies beside `docs/`, as if it lay in it. Help would show its comments as text."""
+    markdown = COMMENT_LINE.sub("", path.read_text(encoding="utf-8"))
+    return re.sub(r"\]\((?!\w+:|#)", "](../", markdown).replace("](../docs/", "](")
+
+
+def redirect_changelog_links(markdown: str) -> str:
+    """Lead the links to the changelog, which lies beside `docs/`, to its page in the manual."""
+    return markdown.replace(f"../{CHANGELOG.name}", f"{CHANGELOG_PAGE}.md")
+
+
+@cache
+def map_attachments() -> dict[str, Path]:
+    """Return the pictures and documents to which pages link, by their paths in `docs/`."""
+    files = (*DOCS.glob("*.json"), *DOCS.glob("pictures/*"))
+    return {path.relative_to(DOCS).as_posix(): path for path in files}
+
+
+@dataclass(frozen=True, slots=True)
+class SearchHit:
+    """A section that contains all words. Every second piece of `excerpt` is one of them."""
+
+    page: ManualPage
+    section: ManualSection
+    excerpt: list[str]
+
+
+def search_manual(pages: Iterable[ManualPage], query: str) -> list[SearchHit]:
+    """Return the sections with all words of the query, the best first. Of equal ones, the earlier page comes first."""
+    words = query.lower().split()[:WORDS_MAX]
+    if not words:
+        return []
+    scored = [(_score(page, section, words), page, section) for page in pages for section in page.sections]
+    scored.sort(key=lambda candidate: -candidate[0])
+    return [
+        SearchHit(page, section, _build_excerpt(section.text, words))
+        for score, page, section in scored
+        if score
+    ]
+
+
+def _score(page: ManualPage, section: ManualSection, words: Sequence[str]) -> int:
+    """Return 0 if a word is missing. A word counts most in the heading, and a long text cannot outweigh that."""
+    title, heading, text = page.title.lower(), section.title.lower(), section.text.lower()
+    scores = [10 * (word in heading) + 3 * (word in title) + min(text.count(word), 4) for word in words]
+    return sum(scores) if all(scores) else 0
+
+
+def _build_excerpt(text: str, words: Sequence[str]) -> list[str]:
+    """Return the text around the first of the words, split at each of them."""
+    pattern = re.compile(f"({'|'.join(map(re.escape, words))})", re.IGNORECASE)
+    first = pattern.search(text)
+    start = text.rfind(" ", 0, max(0, first.start() - EXCERPT_BEFORE)) + 1 if first else 0
+    end = text.find(" ", start + EXCERPT_LENGTH)
+    return pattern.split(("… " if start else "") + (text[start:] if end < 0 else f"{text[start:end]} …"))

@@ -8,9 +8,14 @@ from django.shortcuts import render
 from django.views.decorators.cache import cache_control
 from django.views.decorators.http import require_safe
 
-from dmsweb.manual.contents import find_chapter, load_chapters, map_attachments, map_page_sources
-from dmsweb.manual.pages import load_manual_page
-from dmsweb.manual.search import search_manual
+from dmsweb.manual.pages import (
+    find_chapter,
+    load_chapters,
+    load_manual_page,
+    map_attachments,
+    map_page_sources,
+    search_manual,
+)
 
 HITS_SHOWN = 30
 QUERY_MAX = 200

@@ -11,7 +11,7 @@ from django.utils.functional import SimpleLazyObject
 from capabilities.caller import get_caller_identity
 from capabilities.config.numbers import NUMBERS
 from dmsweb.pages.navigation import build_navigation
-from node.hosts.rules.lease import get_own_leader_term
+from node.hosts.rules import get_own_leader_term
 from node.hosts.selectors import get_leader_node
 from node.models import Node
 from node.notices.selectors import list_unread_notices

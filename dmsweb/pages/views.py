@@ -9,16 +9,16 @@ from django.shortcuts import render
 from django.views.decorators.http import require_safe
 
 from capabilities.caller import get_caller_identity
-from capabilities.people.join_requests import list_managed_join_requests
+from capabilities.people.services import list_managed_join_requests
 from deployments.arrays.pages.lines import ArrayLine, count_arrays_by_state, list_array_lines
 from deployments.arrays.selectors import arrays_visible_to
 from deployments.chains.visibility import reveal_predecessors
-from deployments.jobs.rules.repetitions import drop_repeated_events
+from deployments.jobs.rules.timeline_text import drop_repeated_events
 from deployments.lending.views import build_lending_banner
 from deployments.machines.messages import PoolRequest
 from deployments.machines.views import load_visible_pool
 from deployments.models import EXPECTED_TO_RUN, PAUSED, Array, Deployment, DeploymentEvent
-from deployments.pages.actions.rows import build_row_actions
+from deployments.pages.actions.selection import build_row_actions
 from deployments.pages.listing import (
     DeploymentRow,
     build_deployment_rows,

@@ -16,7 +16,7 @@ from dmsweb.launch.hosts.election import build_leader_url
 from dmsweb.launch.hosts.kit import HostKit, detect_own_address, pack_host_kit
 from dmsweb.launch.hosts.membership import Membership
 from dmsweb.launch.processes import members
-from node.hosts.rules.lease import get_own_leader_term
+from node.hosts.rules import get_own_leader_term
 from node.hosts.services import announce_new_leader, register_host
 from node.models import Host, Leadership, Node
 from node.workers.rules import is_on_worker_node

@@ -31,7 +31,7 @@ lazy from dmsweb.setup.steps import (
 )
 lazy from dmsweb.setup.upgrade import guard_schema_upgrade, is_run_by_other_supervisor
 lazy from dmsweb.setup.upgraded import record_upgrade_steps
-lazy from node.hosts.rules.lease import get_own_leader_term
+lazy from node.hosts.rules import get_own_leader_term
 lazy from node.models import Node
 
 PASSWORD_BYTES = 15

@@ -17,7 +17,7 @@ from dmsweb.launch.hosts import membership
 from dmsweb.launch.processes import members, table
 from dmsweb.setup.completeness import require_matching_home
 from dmsweb.setup.hosts import has_several_hosts
-from node.hosts.rules.lease import get_own_leader_term
+from node.hosts.rules import get_own_leader_term
 
 COPY = "before-change"
 # The new copy has this name until it is whole. Backups leave such folders out.

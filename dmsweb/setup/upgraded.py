@@ -46,7 +46,7 @@ from deployments.secrets.rules.masking import can_mask
 from deployments.secrets.services import add_registry_logins, unseal_stored_secret
 from deployments.versions.pending_work import list_pending_work
 from deployments.versions.selectors import find_readable_ensemble
-from deployments.volumes.external import list_missing_external_volumes
+from deployments.volumes.checks import list_missing_external_volumes
 from dmsweb.accounts.models import ApiToken, User
 from dmsweb.home import Home
 from dmsweb.launch.doctor.upgrade import NOTE, list_upgrade_steps_since

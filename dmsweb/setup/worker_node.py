@@ -34,7 +34,7 @@ from node.machines.services import onboarding
 from node.machines.services.hardware import record_node_event
 from node.models import Node, ServiceCertificate
 from node.selectors import host_node
-from node.statements.presence import MachineLeftSite
+from node.statements import MachineLeftSite
 from node.workers import services as presence
 from workers.runner.reconciliation import remove_orphaned_executions
 

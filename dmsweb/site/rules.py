@@ -11,8 +11,8 @@ from urllib.parse import urlsplit
 from capabilities.rules.hosts import is_loopback_host
 from capabilities.rules.refusal import Refusal
 from deployments.addresses.rules import parse_custom_domain
-from dmsweb.accounts.rules.groups import parse_group_rules
-from node.notices.rules.addresses import validate_scheme_list
+from dmsweb.accounts.rules.claims import parse_group_rules
+from node.notices.rules import validate_scheme_list
 from node.peers.rules.addresses import validate_site_url
 from node.peers.rules.endpoint import parse_relay_urls
 

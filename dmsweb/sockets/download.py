@@ -30,8 +30,12 @@ from deployments.uploads.site_downloads import (
     stream_download,
 )
 from dmsweb.request_threads import run_in_request_thread
-from dmsweb.sockets.access import PeerSiteAccess, read_ticket_header
-from dmsweb.sockets.watch import build_access_recheck, cancel_when_access_ends
+from dmsweb.sockets.access import (
+    PeerSiteAccess,
+    build_access_recheck,
+    cancel_when_access_ends,
+    read_ticket_header,
+)
 from workers.streams.site_download import MESSAGE_BYTES
 
 logger = logging.getLogger(__name__)

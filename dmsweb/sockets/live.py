@@ -16,10 +16,9 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import can_see_all_deployments
 from deployments.arrays.selectors import arrays_visible_to
 from deployments.costs.services.contracts import LIVE as COSTS
-from deployments.remote.services.received_requests import RECEIVED_REQUESTS_GROUP
+from deployments.remote.services.bids import RECEIVED_REQUESTS_GROUP
 from deployments.selectors import visible_to
-from dmsweb.sockets.access import authenticate_socket
-from dmsweb.sockets.watch import AccessWatchMixin
+from dmsweb.sockets.access import AccessWatchMixin, authenticate_socket
 from node.notices.selectors import format_notices_group
 from node.selectors import nodes_visible_to
 

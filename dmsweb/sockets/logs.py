@@ -19,8 +19,7 @@ from deployments.logs.responses import FOLLOWERS, build_log_access_check
 from deployments.logs.rules.query import LogQuery, parse_log_query
 from deployments.selectors import find_instance_key
 from deployments.worker_interfaces import WORKER_INTERFACES
-from dmsweb.sockets.access import authenticate_socket
-from dmsweb.sockets.watch import AccessWatchMixin, build_access_recheck
+from dmsweb.sockets.access import AccessWatchMixin, authenticate_socket, build_access_recheck
 
 logger = logging.getLogger(__name__)
 

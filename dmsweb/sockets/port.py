@@ -20,8 +20,15 @@ from deployments.addresses.services import CONNECTIONS, PortTicket, find_port_re
 from deployments.allocations.selectors import load_supply_holder
 from deployments.models import Allocation
 from dmsweb.addresses.meter import METER
-from dmsweb.sockets.access import PeerSiteAccess, UserAccess, authenticate_socket, read_ticket_header
-from dmsweb.sockets.watch import ACCESS_ENDED, AccessWatchMixin, build_access_recheck
+from dmsweb.sockets.access import (
+    ACCESS_ENDED,
+    AccessWatchMixin,
+    PeerSiteAccess,
+    UserAccess,
+    authenticate_socket,
+    build_access_recheck,
+    read_ticket_header,
+)
 from workers.addresses.replicas import ReplicaConnector, connect_to_instance, get_service_port
 from workers.addresses.source import Connected, Factory
 from workers.addresses.streams import StreamPair, StreamPairProtocol, splice

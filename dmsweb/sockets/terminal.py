@@ -32,22 +32,29 @@ from django.db import connections
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.exec.checks import find_exec_refusal, is_ssh_login_revoked
 from deployments.exec.messages import SIZE_MAX
 from deployments.exec.selectors import AllocationEndedError, find_stop_reason
 from deployments.exec.services import (
     build_session_command,
     close_exec_session,
+    find_exec_refusal,
     find_ticket_site,
+    is_ssh_login_revoked,
+    mark_command,
     open_exec_session,
     record_exec_progress,
+    remember_ssh_login,
 )
-from deployments.exec.ssh_logins import mark_command, remember_ssh_login
 from deployments.lending.transfer_rate import GuestRateLimit
 from deployments.worker_interfaces import WORKER_INTERFACES, OpenFailedError, Terminal
 from dmsweb.addresses.meter import METER
-from dmsweb.sockets.access import PeerSiteAccess, UserAccess, authenticate_socket
-from dmsweb.sockets.watch import build_access_recheck, cancel_when_access_ends
+from dmsweb.sockets.access import (
+    PeerSiteAccess,
+    UserAccess,
+    authenticate_socket,
+    build_access_recheck,
+    cancel_when_access_ends,
+)
 
 logger = logging.getLogger(__name__)
 STOPPED = 1012  # how the server closes when it stops

@@ -1,4 +1,4 @@
-"""A whole test-bed: start it, change its links, and remove it."""
+"""A whole test-bed: check that this machine can run it, start it, change its links, and remove it."""
 
 import os
 import shutil
@@ -14,20 +14,29 @@ from typing import Any
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
-from capabilities.rules.refusal import Refusal, not_found
+from capabilities.rules.refusal import Reason, Refusal, not_found
 from dmsweb.home import Home
 from dmsweb.launch import p2p_packages
 from dmsweb.launch.assets import update_static_assets
 from dmsweb.launch.environment import SetupError
-from dmsweb.testbed import cleanup, cluster, engine, network, peers, relay, release, requirements, site
-from dmsweb.testbed.rules.links import LinkConditions, list_all_pairs
-from dmsweb.testbed.rules.plan import PUBLIC_NETWORK, BedLayout, HomeKind, MachineLayout, choose_free_network
-from dmsweb.testbed.shell import build_netns_prefix
+from dmsweb.testbed import cleanup, cluster, database, engine, network, peers, relay, release, site
+from dmsweb.testbed.rules import (
+    PUBLIC_NETWORK,
+    BedLayout,
+    HomeKind,
+    LinkConditions,
+    MachineLayout,
+    choose_free_network,
+    list_all_pairs,
+)
+from dmsweb.testbed.shell import PATH, build_netns_prefix
 from dmsweb.testbed.stand_ins.processes import start_stand_ins
 from dmsweb.testbed.state import FILE, BedState, load
 
 POLL_S = 0.05
 RELAY_SOCKET = "relay.sock"
+
+PROGRAMS = {"ip": "iproute2", "nsenter": "util-linux", "unshare": "util-linux"}
 
 
 def create_testbed(
@@ -56,9 +65,7 @@ def create_testbed(
     `nats`, `lans`, `hosts` and `bare`: see `BedLayout`.
     `homes`: the kind of each site's home. These sites do not know each other, and this machine cannot reach them.
     """
-    requirements.require_prerequisites(
-        engines=engines, workers=workers > 0, nats=bool(nats or homes), hosts=hosts > 1
-    )
+    require_prerequisites(engines=engines, workers=workers > 0, nats=bool(nats or homes), hosts=hosts > 1)
     before = load(folder)
     if before is not None and before.ready:
         raise Refusal(
@@ -292,3 +299,60 @@ def get_machine(state: BedState, name: str) -> MachineLayout:
         if machine.name == name:
             return machine
     raise not_found("site", name)
+
+
+def require_prerequisites(
+    *, engines: bool, workers: bool = False, nats: bool = False, hosts: bool = False
+) -> None:
+    """Raise Refusal with everything that is missing."""
+    reasons = [*_list_missing(engines, nats), *(_list_missing_for_workers() if workers or hosts else ())]
+    reasons += _list_missing_for_hosts() if hosts else ()
+    if reasons:
+        raise Refusal(
+            "testbed_needs",
+            "a test-bed cannot run here: " + "; ".join(reason.message for reason in reasons),
+            hint=reasons[0].hint,
+            reasons=tuple(reasons),
+            status=409,
+        )
+
+
+def _list_missing(engines: bool, nats: bool) -> list[Reason]:
+    reasons = []
+    if os.getuid() != 0:
+        reasons.append(
+            Reason("root", "network namespaces need root", hint=f"run it as root: sudo {DMS} testbed up ..")
+        )
+    for name, package in PROGRAMS.items():
+        if not shutil.which(name, path=PATH):
+            reasons.append(Reason(name, f"{name} is not installed", hint=f"apt-get install {package}"))
+    if not Path("/dev/net/tun").exists():
+        reasons.append(
+            Reason(
+                "tun", "/dev/net/tun is missing", hint="modprobe tun; a container needs --device /dev/net/tun"
+            )
+        )
+    if engines and not engine.find_dockerd():
+        hint = "apt-get install docker.io iptables, or --no-docker for sites without containers"
+        reasons.append(Reason("dockerd", "dockerd is not installed", hint=hint))
+    elif (engines or nats) and not shutil.which("iptables", path=PATH):
+        reasons.append(Reason("iptables", "iptables is not installed", hint="apt-get install iptables"))
+    return reasons
+
+
+def _list_missing_for_workers() -> list[Reason]:
+    reasons = []
+    if database.find_program_folder() is None:
+        reasons.append(Reason("postgres", "PostgreSQL is not installed", hint="apt-get install postgresql"))
+    if not shutil.which("setpriv", path=PATH):
+        reasons.append(Reason("setpriv", "setpriv is not installed", hint="apt-get install util-linux"))
+    return reasons
+
+
+def _list_missing_for_hosts() -> list[Reason]:
+    hint = "apt-get install patroni python3-etcd etcd-server openssl"
+    names = (name for name in ("patroni", "etcd", "openssl") if not shutil.which(name, path=PATH))
+    reasons = [Reason(name, f"{name} is not installed", hint=hint) for name in names]
+    if not cluster.FILES.is_dir():
+        reasons.append(Reason("deploy", f"{cluster.FILES} is missing", hint="run it in a checkout"))
+    return reasons

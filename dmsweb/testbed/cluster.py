@@ -19,7 +19,7 @@ from capabilities.rules.variables import parse_variables
 from dmsweb.launch.pins import join_url_options
 from dmsweb.launch.processes.logs import read_last_log_line
 from dmsweb.testbed import database
-from dmsweb.testbed.rules.plan import DATABASE_PORT, BedLayout, MachineLayout
+from dmsweb.testbed.rules import DATABASE_PORT, BedLayout, MachineLayout
 from dmsweb.testbed.shell import PATH, build_netns_prefix, run_program
 
 FILES = ROOT / "deploy" / "hosts"

@@ -19,7 +19,7 @@ from capabilities.rules.atomic_files import create_private_file
 from capabilities.rules.refusal import Refusal
 from dmsweb.launch.processes.logs import read_last_log_line
 from dmsweb.setup.certificate import ensure_certificate_in
-from dmsweb.testbed.rules.plan import DATABASE_PORT, MachineLayout
+from dmsweb.testbed.rules import DATABASE_PORT, MachineLayout
 from dmsweb.testbed.shell import PATH, build_netns_prefix, run_program
 
 NAME, USER = "dms", "dms"

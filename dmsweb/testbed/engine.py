@@ -22,7 +22,7 @@ from docker.errors import DockerException
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from dmsweb.launch.processes.logs import read_last_log_line
-from dmsweb.testbed.rules.plan import NETWORK_BITS, MachineLayout
+from dmsweb.testbed.rules import NETWORK_BITS, MachineLayout
 from dmsweb.testbed.shell import PATH, build_netns_prefix
 from workers.images import base as base_image
 

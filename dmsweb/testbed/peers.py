@@ -15,7 +15,7 @@ from dmsweb.cli.machines.hosts import wait_for_leader
 from dmsweb.client.transport import Transport
 from dmsweb.home import Home
 from dmsweb.testbed import site as machine
-from dmsweb.testbed.rules.plan import MachineLayout
+from dmsweb.testbed.rules import MachineLayout
 from dmsweb.testbed.shell import build_netns_prefix, run_program
 
 # The paths that each site may call at each other: the public ones, and those for bids and jobs.

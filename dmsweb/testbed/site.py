@@ -16,7 +16,7 @@ from dmsweb.launch import control
 from dmsweb.launch.processes import table
 from dmsweb.testbed import bare, cleanup, cluster, database, engine, release
 from dmsweb.testbed.network import NAMESPACES, reset_bridges_and_firewall
-from dmsweb.testbed.rules.plan import BROKER_PORT, IROH_RELAY_URL, PORT, BedLayout, MachineLayout
+from dmsweb.testbed.rules import BROKER_PORT, IROH_RELAY_URL, PORT, BedLayout, MachineLayout
 from dmsweb.testbed.shell import PATH, build_netns_prefix, run_program
 
 POLL_S = 0.05

@@ -16,8 +16,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.home import Home
 from dmsweb.launch.processes.table import read_json, write_json
-from dmsweb.testbed.rules.links import LinkConditions
-from dmsweb.testbed.rules.plan import BedLayout, HomeKind, MachineLayout
+from dmsweb.testbed.rules import BedLayout, HomeKind, LinkConditions, MachineLayout
 
 FILE = "testbed.json"
 POLL_S = 0.1

@@ -48,15 +48,14 @@ from node.actors.registry import REGISTRY, Behavior, Call
 from node.actors.rules.envelope import Envelope, Payload, compose_envelope
 from node.actors.rules.handle import EMPTY, Handle
 from node.actors.rules.inboxes import REPLY_TO, PendingReplies, route_inbox_message
-from node.actors.rules.limits import PUBLIC, build_rate_limit_refusal, compute_rate_limit_key
-from node.actors.rules.mailbox import Mailbox
+from node.actors.rules.limits import PUBLIC, Mailbox, build_rate_limit_refusal, compute_rate_limit_key
 from node.logger.rules import context
 from node.logger.rules.spans import carried
 from node.models import Node
 from node.peers.exclusions import is_allowed_without_agreement, refuse_blocked_sender, refuse_ended_sender
+from node.peers.selectors.agreements import list_common_pools
 from node.peers.selectors.names import derive_peer_identity_name
-from node.peers.selectors.pools import list_common_pools
-from node.permissions.presented_tokens import PresentedTokenRecorder
+from node.permissions.site_access import PresentedTokenRecorder
 from node.selectors import get_site_node
 from node.status.counters import INVOCATIONS
 

@@ -32,7 +32,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import get_api_scope
 from node.actors.models import IdempotentRequest
 from node.actors.registry import Behavior, Call
-from node.actors.rules.idempotency import IN_PROGRESS, KEY_HEADER, IdempotencyKey
+from node.actors.rules.headers import IN_PROGRESS, KEY_HEADER, IdempotencyKey
 from node.actors.rules.message import Message
 
 POLL_S: Final = 0.1

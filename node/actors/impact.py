@@ -15,7 +15,7 @@ from django.db import transaction
 from capabilities import selectors
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from node.actors.rules.impact import AFFECTS_WORK, CONFIRM_HEADER, DELETES_FIELD, FIELD
+from node.actors.rules.headers import AFFECTS_WORK, CONFIRM_HEADER, DELETES_FIELD, FIELD
 
 logger = logging.getLogger(__name__)
 UNKNOWN: Final = "the site could not check which work needs this; its log has the cause"

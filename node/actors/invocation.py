@@ -24,7 +24,7 @@ from node.actors.impact import Impact
 from node.actors.refusal_limiter import RefusalLimiter
 from node.actors.registry import Call
 from node.actors.rules.envelope import Envelope
-from node.actors.rules.idempotency import IdempotencyKey
+from node.actors.rules.headers import IdempotencyKey
 from node.actors.rules.message import Message
 from node.logger.rules import context
 from node.models import Node

@@ -15,7 +15,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from node.actors.rules.idempotency import IdempotencyKey
+from node.actors.rules.headers import IdempotencyKey
 from node.actors.rules.message import Message
 from node.actors.rules.phrases import Phrase
 

@@ -17,7 +17,7 @@ from node.allowances.rules import EVERYBODY, FOR_GUESTS, AllowanceHint, parse_al
 from node.machines.services.hardware import record_node_event
 from node.machines.signals import capacity_freed
 from node.models import Allowance, Node
-from node.statements.settings import AllowanceGiven, AllowanceWithdrawn
+from node.statements import AllowanceGiven, AllowanceWithdrawn
 
 FOR_EVERYBODY = Q(person=None, team=None)
 NAMED_ADMINS_MAX = 3

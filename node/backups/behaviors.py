@@ -19,7 +19,6 @@ from node.backups.messages import (
     BackupStatusResponse,
 )
 from node.backups.models import BackupRepository, BackupRun, Snapshot
-from node.backups.runs import Kind, request_backup_run
 from node.backups.selectors import (
     SET,
     describe_abandoned_backups,
@@ -28,7 +27,12 @@ from node.backups.selectors import (
     find_last_backup_run,
     parse_backup_schedule,
 )
-from node.backups.settings import configure_backup_repository, forget_backup_repository
+from node.backups.services import (
+    Kind,
+    configure_backup_repository,
+    forget_backup_repository,
+    request_backup_run,
+)
 
 STATUS: Final = "/dms/backup/status"
 REMOVE: Final = "/dms/backup/remove"

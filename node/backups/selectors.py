@@ -13,8 +13,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import authorize, can_see_all_deployments
 from node.backups.models import BackupRepository, BackupRun, Snapshot
-from node.backups.rules.location import RepositoryLocation
-from node.backups.rules.run_kinds import format_run_kind
+from node.backups.rules import RepositoryLocation, format_run_kind
 from node.models import Volume
 from node.pages.rules.formats import format_count
 from node.periodic.rules import Recurrence

@@ -12,9 +12,17 @@ from capabilities.services import authorize
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message, OnNode
 from node.actors.rules.phrases import ConditionalPhrase
-from node.firewall.rules.egress import Reach
-from node.firewall.rules.openings import EXAMPLES, format_opening
-from node.firewall.rules.policy import DEFAULT_REACH, GUESTS, OPENINGS_MAX, OWN, EgressRule, resolve_egress
+from node.firewall.rules.policy import (
+    DEFAULT_REACH,
+    EXAMPLES,
+    GUESTS,
+    OPENINGS_MAX,
+    OWN,
+    EgressRule,
+    Reach,
+    format_opening,
+    resolve_egress,
+)
 from node.firewall.rules.standing import State
 from node.firewall.selectors import get_firewall_status, load_firewall_rules
 from node.firewall.services import format_rule_subject, set_firewall_waiver, update_firewall_rule

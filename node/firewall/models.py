@@ -3,9 +3,7 @@
 from django.db import models
 
 from capabilities.audit.recorder import Recorded
-from node.firewall.rules.egress import Reach
-from node.firewall.rules.openings import parse_opening
-from node.firewall.rules.policy import EgressRule
+from node.firewall.rules.policy import EgressRule, Reach, parse_opening
 
 
 class FirewallRule(Recorded):

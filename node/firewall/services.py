@@ -10,16 +10,23 @@ from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 from capabilities.rules.statements import Statement
-from node.firewall.rules.egress import FirewallVerification
-from node.firewall.rules.openings import EXAMPLES, format_opening, parse_opening
-from node.firewall.rules.policy import DEFAULT_REACH, GUESTS, OPENINGS_MAX, OWN
+from node.firewall.rules.policy import (
+    DEFAULT_REACH,
+    EXAMPLES,
+    GUESTS,
+    OPENINGS_MAX,
+    OWN,
+    FirewallVerification,
+    format_opening,
+    parse_opening,
+)
 from node.firewall.rules.standing import FirewallStatus, State
 from node.machines.services.hardware import record_node_event
 from node.machines.signals import capacity_freed
 from node.models import FirewallRule, Node
 from node.peers.selectors.machines import find_site
 from node.peers.selectors.names import disambiguate_site_name, get_site_name
-from node.statements.firewall import (
+from node.statements import (
     FirewallMissesWork,
     FirewallRuleChanged,
     FirewallTested,

@@ -1,5 +1,9 @@
-"""The page of a node's firewall."""
+"""The page of a node's firewall, with the form that changes a rule."""
 
+import re
+from typing import Any, Final
+
+from django import forms
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
 from django.http import HttpRequest, HttpResponse
@@ -7,13 +11,13 @@ from django.shortcuts import get_object_or_404, redirect, render
 from django.views.decorators.http import require_http_methods
 
 from capabilities.caller import get_caller_identity
-from capabilities.rules.refusal import Refusal
+from capabilities.rules.refusal import Reason, Refusal
 from node.actors import invocation
 from node.firewall.behaviors import ACCEPT, SET, STATUS, FirewallResponse
-from node.firewall.forms import FirewallRuleForm
-from node.firewall.rules.policy import GUESTS, OWN, REACH_DESCRIPTIONS
+from node.firewall.rules.policy import EXAMPLES, GUESTS, OWN, REACH_DESCRIPTIONS
 from node.firewall.rules.standing import COVER
 from node.models import Node, Peer
+from node.pages.forms import BehaviorForm
 from node.pages.requests import (
     flash_refusals,
     invoke_as_user,
@@ -24,6 +28,41 @@ from node.peers.selectors.names import SiteNames
 from node.selectors import nodes_visible_to
 
 TITLES = {GUESTS: "All guests", OWN: "The people of this site"}
+
+_FIELDS: Final = {"For": "whom", "Reach": "reach", "Allow": "allow"}
+
+
+class FirewallRuleForm(BehaviorForm):
+    """A subject, its reach, and addresses to allow."""
+
+    whom = forms.CharField(max_length=160, label="Work of")
+    reach = forms.ChoiceField(
+        required=False,
+        label="Reaches",
+        choices=[
+            ("", "as it does now"),
+            *((reach.value, label) for reach, label in REACH_DESCRIPTIONS.items()),
+            ("usual", "as usual"),
+        ],
+    )
+    allow = forms.CharField(
+        required=False,
+        label="And also these addresses",
+        help_text=f"Separate them by commas. Examples: {EXAMPLES}.",
+    )
+
+    def payload(self) -> dict[str, Any]:
+        """Return the request for /dms/firewall/set."""
+        data = self.cleaned_data
+        return {
+            "For": data["whom"],
+            "Reach": data["reach"] or None,
+            "Allow": re.findall(r"[^,\s]+", data["allow"]),
+        }
+
+    def find_field_name(self, reason: Reason) -> str | None:
+        """Return the field of the member that a reason names."""
+        return _FIELDS.get(reason.path)
 
 
 @require_http_methods(["GET", "HEAD", "POST"])

@@ -2,7 +2,7 @@
 
 from node.actors.registry import Call, behavior
 from node.gossip.messages import GOSSIP, GossipRequest, GossipResponse
-from node.gossip.services.exchange import answer_gossip
+from node.gossip.services import answer_gossip
 
 
 @behavior(GOSSIP, request=GossipRequest, response=GossipResponse)

@@ -8,7 +8,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.token.rules.token_format import TokenDocument
 from node.actors.rules.message import Message
 from node.actors.rules.shapes import Shaped
-from node.gossip.rules.records import SignedRecord
+from node.gossip.rules import SignedRecord
 
 GOSSIP: Final = "/public/gossip"
 GOSSIP_TASK: Final = "workers.tasks.peers.gossip"

@@ -25,7 +25,7 @@ class Host(models.Model):
 
 
 class Leadership(models.Model):
-    """The lease of the leader, in one row. `node.hosts.rules.lease` has its rules.
+    """The lease of the leader, in one row. `node.hosts.rules` has its rules.
 
     held -> released (by its holder, whose processes have ended) -> held, in the next term
     held -> held by another host, in the next term, when the counter stands still

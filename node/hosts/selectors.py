@@ -8,8 +8,8 @@ from django.conf import settings
 from django.db import connection
 
 from capabilities.rules.product import DMS
-from node.backups.rules.location import RepositoryKind, parse_repository_address
-from node.hosts.rules.survival import (
+from node.backups.rules import RepositoryKind, parse_repository_address
+from node.hosts.rules import (
     DatabaseTopology,
     HostFacts,
     HostLossRisk,

@@ -12,10 +12,10 @@ from node.actors.registry import Call
 from node.hosts.selectors import is_host_present, list_hosts
 from node.machines.services.hardware import record_node_event
 from node.models import Host, Leadership, Node
-from node.notices.rules.kinds import Kind
+from node.notices.rules import Kind
 from node.notices.services import notify_operators
 from node.pages.live import publish_live_update
-from node.statements.presence import LeaderChosen, LeadershipTaken
+from node.statements import LeaderChosen, LeadershipTaken
 
 SHARED_SECRETS = ("site", "django", "broker")
 

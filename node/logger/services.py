@@ -17,7 +17,7 @@ from node.logger.rules.spans import TRACES
 from node.machines.services.hardware import record_node_event
 from node.models import LoggerSettings, Node
 from node.selectors import local_node
-from node.statements.settings import LoggerConfigured
+from node.statements import LoggerConfigured
 from node.workers.rules import is_on_worker_node
 
 logger = logging.getLogger(__name__)

@@ -30,7 +30,7 @@ from node.models import (
 )
 from node.pages.lists import ExportMixin, build_paginated_response, paginated_action
 from node.pages.rest_actions import BehaviorAction, BehaviorViewSet, RequestFields
-from node.pages.shapes import schema_from_return_type
+from node.pages.rest_fields import schema_from_return_type
 from node.profile.rules.benchmark import Figure
 from node.profile.services import Located, describe_location_source, place_of
 from node.selectors import (

@@ -16,7 +16,7 @@ from node.machines.services.balance import build_node_ledger_view, load_ledger_a
 from node.machines.services.gpus import read_gpu_states
 from node.machines.services.ledger import ledger
 from node.models import ForeignContainer, Node, Reservation, UsageSample
-from node.pages.rules.meters import Meter
+from node.pages.rules.charts import Meter
 from node.pages.rules.states import get_state_label
 from node.selectors import (
     external_containers_visible_to,

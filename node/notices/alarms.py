@@ -17,8 +17,8 @@ from node.firewall.selectors import list_firewall_statuses
 from node.machines.rules.hardware import MachineUsage
 from node.machines.rules.quantities import format_byte_size
 from node.models import Node, Peer
-from node.notices.rules import alarms as rules
-from node.notices.rules.kinds import Kind
+from node.notices import rules
+from node.notices.rules import Kind
 from node.notices.services import (
     mark_cause_resolved,
     mark_causes_resolved_except,

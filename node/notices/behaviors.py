@@ -8,9 +8,10 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
-from node.notices import channels, deliveries, selectors, services
+from node.notices import channels, selectors, services
+from node.notices import channels as deliveries
 from node.notices.models import Channel, Delivery
-from node.notices.rules.kinds import NOTICE_KIND_INFO, Kind, Way
+from node.notices.rules import NOTICE_KIND_INFO, Kind, Way
 
 LIST, READ = "/dms/notice/list", "/dms/notice/read"
 CHANNEL, DELIVERY = "/dms/notice/channel", "/dms/notice/delivery"

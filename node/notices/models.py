@@ -7,7 +7,7 @@ from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Credential
-from node.notices.rules.kinds import NOTICE_KIND_INFO, Kind, NoticeKindInfo, Way, is_kind_enabled
+from node.notices.rules import NOTICE_KIND_INFO, Kind, NoticeKindInfo, Way, is_kind_enabled
 
 
 class Notice(models.Model):

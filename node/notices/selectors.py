@@ -8,7 +8,7 @@ from capabilities.selectors import get_site_context
 from capabilities.services import authorize
 from capabilities.token.rules.chains import implies
 from node.notices.models import Delivery, Notice
-from node.notices.rules.kinds import NOTICE_KIND_INFO, OPERATOR_CAPABILITY, RECIPIENT_CAPABILITY, Kind
+from node.notices.rules import NOTICE_KIND_INFO, OPERATOR_CAPABILITY, RECIPIENT_CAPABILITY, Kind
 
 # Owners of waiting work get these kinds, too. Their notices lead to that work, and the operators' to the machine.
 OFFLINE_ALARM = Q(kind__in=(Kind.NODE_LOST, Kind.SITE_LOST, Kind.BACK_ONLINE)) & ~Q(

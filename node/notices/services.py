@@ -15,7 +15,7 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from node.notices.models import Channel, Notice
-from node.notices.rules.kinds import Kind, Way
+from node.notices.rules import Kind, Way
 from node.notices.selectors import format_notices_group, list_operators
 from node.pages.live import publish_live_update
 from node.wake import NETWORK_QUEUE, enqueue_on_commit

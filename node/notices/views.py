@@ -1,8 +1,9 @@
-"""The pages of a person's notices and channels."""
+"""The pages of a person's notices and channels, with the form for a new channel."""
 
 from http import HTTPStatus
 from typing import Any, Final
 
+from django import forms
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
 from django.core.paginator import Paginator
@@ -17,10 +18,10 @@ from django.views.decorators.http import require_http_methods, require_safe
 from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
 from node.notices.behaviors import CHANNEL, DELIVERY, LIST, READ
-from node.notices.forms import ChannelForm
-from node.notices.rules.kinds import NOTICE_KIND_INFO, Kind, Way
+from node.notices.rules import NOTICE_KIND_INFO, Kind, Way
 from node.notices.selectors import list_deliveries, list_latest_deliveries, list_notices, list_unread_notices
 from node.notices.services import mark_notices_read
+from node.pages.forms import BehaviorForm
 from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
 
 PAGE_ROWS: Final = 25
@@ -32,6 +33,21 @@ BUTTONS: Final[dict[str, tuple[str, dict[str, bool], str]]] = {
     "off": ("set", {"On": False}, "The channel {} is off."),
     "remove": ("remove", {}, "The channel {} has been removed."),
 }
+
+PLAIN = {"autocomplete": "off", "autocapitalize": "off", "spellcheck": "false"}
+
+
+class ChannelForm(BehaviorForm):
+    """A name and an address. The fields have the names of the request's members."""
+
+    Name = forms.CharField(
+        label="Name", max_length=32, widget=forms.TextInput(PLAIN | {"placeholder": "chat"})
+    )
+    SecretURL = forms.CharField(
+        label="Address",
+        help_text="The site encrypts it, and never shows it again.",
+        widget=forms.TextInput(PLAIN | {"placeholder": "https://example.org/hook"}),
+    )
 
 
 @login_required

@@ -23,8 +23,14 @@ from capabilities.rules.refusal import Refusal
 from node.actors.dispatch import audit_invocation, get_behavior
 from node.actors.impact import Impact
 from node.actors.invocation import can_invoke, invoke
-from node.actors.rules.idempotency import KEY_HEADER, IdempotencyKey, parse_idempotency_key
-from node.actors.rules.impact import ASK, CONFIRM_HEADER, build_warning_headers
+from node.actors.rules.headers import (
+    ASK,
+    CONFIRM_HEADER,
+    KEY_HEADER,
+    IdempotencyKey,
+    build_warning_headers,
+    parse_idempotency_key,
+)
 from node.actors.rules.message import Message
 from node.actors.rules.parsing import parse_request
 from node.pages.api_forms import ApiForm, build_api_url

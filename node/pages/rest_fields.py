@@ -1,14 +1,20 @@
-"""Fields and serializers that several REST resources share."""
+"""Fields and serializers that several REST resources share, and their shapes in the OpenAPI document.
 
-from collections.abc import Sequence
-from typing import Any, Final
+A serializer names the types of its JSON columns in `shapes`, and puts `@shaped` on each method that returns a shape.
+"""
+
+from collections.abc import Callable, Sequence
+from inspect import getdoc
+from typing import Any, Final, get_type_hints
 
 from django.db.models import Model
+from drf_spectacular.utils import extend_schema_field
 from rest_framework import serializers, viewsets
 
 from capabilities.choice_field import OpenChoiceField
 from capabilities.rules.refusal import Refusal
 from node.actors.rules.message import Message
+from node.actors.rules.shapes import build_annotation_schema
 from node.pages.rules.states import get_state_label
 
 # An id, a name or `owner/name`.
@@ -66,3 +72,9 @@ class MessageViewSet[Row: Model](viewsets.ReadOnlyModelViewSet[Row]):
         if kwargs.get("many"):
             return super().get_serializer(self.build_messages(list(args[0])), **kwargs)
         return super().get_serializer(self.build_messages([args[0]])[0], **kwargs)
+
+
+def schema_from_return_type[Method: Callable[..., object]](method: Method) -> Method:
+    """Describe the member of a `SerializerMethodField` by the return type and the docstring of its method."""
+    schema = build_annotation_schema(get_type_hints(method)["return"]) | {"description": getdoc(method)}
+    return extend_schema_field(schema)(method)

@@ -32,11 +32,11 @@ from node.peers.rules.invitations import (
     SHARED_POOL_TEXT,
     describe_remaining_membership,
 )
-from node.peers.selectors import topology
+from node.peers.selectors import network
 from node.peers.selectors.live_status import take_network_snapshot
 from node.peers.selectors.messages import ROWS, build_outgoing_listing
+from node.peers.selectors.network import summarize_network
 from node.peers.selectors.peers import STATES, build_peer_listing, build_peer_rows
-from node.peers.selectors.summary import summarize_network
 from node.peers.services.endpoint import is_endpoint_enabled, load_endpoint_settings
 from node.peers.services.peers import list_own_addresses
 from node.selectors import (
@@ -365,13 +365,13 @@ def message_act(request: HttpRequest) -> HttpResponse:
 def topology_page(request: HttpRequest) -> HttpResponse:
     """Show the page of the drawing, with a summary in words."""
     identity = get_caller_identity(request)
-    graph = topology.build_topology(identity)
+    graph = network.build_topology(identity)
     context = {
         "node": get_site_node(),
         "sees": invocation.can_invoke(identity, SEES_PEERS),
         "count": len(graph["sites"]),
         "measured": sum(site["rtt_ms"] is not None for site in graph["sites"]),
-        "states": topology.count_topology_states(graph),
+        "states": network.count_topology_states(graph),
     }
     return render(request, "node/topology.html", context)
 
@@ -380,4 +380,4 @@ def topology_page(request: HttpRequest) -> HttpResponse:
 @login_required
 def topology_sites(request: HttpRequest) -> JsonResponse:
     """Return the content of the drawing."""
-    return JsonResponse(topology.build_topology(get_caller_identity(request)))
+    return JsonResponse(network.build_topology(get_caller_identity(request)))

@@ -12,7 +12,7 @@ from node.machines.rules.instances import to_public_allocation_id
 from node.machines.rules.resources import ResourcesDocument
 from node.machines.services.ledger import ledger
 from node.models import BenchmarkRun, Node, Reservation
-from node.profile import benchmark as benchmarks
+from node.profile import services as benchmarks
 from node.profile.rules.benchmark import Figure
 from node.profile.rules.preferences import POLICIES, Preferences
 from node.profile.services import (

@@ -15,7 +15,7 @@ from capabilities.rules.refusal import Refusal
 from node.actors import invocation
 from node.models import BenchmarkRun, Node
 from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
-from node.profile import benchmark
+from node.profile import services
 from node.profile.forms import CapabilityForm, format_opening_hours
 from node.profile.rules.benchmark import FIGURE_LABELS, format_benchmark_figure
 from node.profile.services import describe_location_source, find_node_rates, place_of
@@ -30,8 +30,8 @@ def build_capability_panel(node: Node, identity: Identity) -> dict[str, Any]:
     """Return what the panel on the node's page shows. Preferences name people, so only those who may set them see
     them."""
     last_benchmark, newest = (
-        benchmark.find_latest_finished_benchmark(node),
-        benchmark.find_latest_benchmark(node),
+        services.find_latest_finished_benchmark(node),
+        services.find_latest_benchmark(node),
     )
     may_set = invocation.can_invoke(identity, PREFERENCES)
     return {
@@ -40,9 +40,9 @@ def build_capability_panel(node: Node, identity: Identity) -> dict[str, Any]:
         "price": rates.words if (rates := find_node_rates(node)) else "",
         "figures": _list_figures(last_benchmark),
         "measured": last_benchmark,
-        "measuring": newest if newest and newest.status in benchmark.OPEN else None,
+        "measuring": newest if newest and newest.status in services.OPEN else None,
         "not_measured": newest if newest and newest.status == "failed" else None,
-        "outdated": last_benchmark is not None and not benchmark.is_benchmark_current(last_benchmark, node),
+        "outdated": last_benchmark is not None and not services.is_benchmark_current(last_benchmark, node),
         "preferences": node.preferences if may_set else {},
         "hours": format_opening_hours(node.preferences.get("opening_hours", {})),
         "may_measure": invocation.can_invoke(identity, BENCHMARK),

@@ -6,7 +6,7 @@ from enum import StrEnum
 from typing import Final
 
 from capabilities.rules.refusal import Refusal
-from node.backups.rules import location
+from node.backups import rules
 
 HOME: Final = "home"
 FORMS: Final = f"write {HOME}, /a/folder or s3:https://HOST/BUCKET"
@@ -46,12 +46,12 @@ def parse_storage_address(text: str) -> StorageLocation:
     if text == HOME:
         return StorageLocation()
     try:
-        address = location.parse_repository_address(text)
+        address = rules.parse_repository_address(text)
     except Refusal:
         address = None
-    if address and address.kind is location.RepositoryKind.FOLDER:
+    if address and address.kind is rules.RepositoryKind.FOLDER:
         return StorageLocation(StorageKind.FOLDER, address.path)
-    if address and address.kind is location.RepositoryKind.S3:
+    if address and address.kind is rules.RepositoryKind.S3:
         path = address.path.rstrip("/")
         host = f"[{address.host}]" if ":" in address.host else address.host
         scheme = "http" if text.startswith("s3:http://") else "https"
@@ -59,7 +59,7 @@ def parse_storage_address(text: str) -> StorageLocation:
             return StorageLocation(
                 StorageKind.S3, path, f"{scheme}://{host}" + (f":{address.port}" if address.port else "")
             )
-    raise location.build_backup_setting_refusal("address", "this is not the address of a storage", FORMS)
+    raise rules.build_backup_setting_refusal("address", "this is not the address of a storage", FORMS)
 
 
 def build_object_key(group: str, name: str, token: str) -> str:

@@ -9,7 +9,7 @@ from django.conf import settings
 from django.db.models import QuerySet
 
 from capabilities.key.custody import unseal_secret
-from node.backups.rules.location import RepositoryLocation
+from node.backups.rules import RepositoryLocation
 from node.storage.models import SiteStorage, StoredFile
 from node.storage.rules import HOME, StorageLocation, parse_storage_address
 from node.workers.rules import is_on_worker_node

@@ -11,7 +11,7 @@ from django.db import transaction
 from django.db.models import QuerySet
 
 from capabilities.key.custody import seal_secret
-from node.backups.rules.location import RepositoryLocation, build_backup_setting_refusal
+from node.backups.rules import RepositoryLocation, build_backup_setting_refusal
 from node.outside import OUTSIDE
 from node.storage.models import SiteStorage, StoredFile
 from node.storage.rules import StorageKind, StorageLocation, parse_storage_address

@@ -183,7 +183,7 @@ class Volume(Recorded):
 
     @property
     def is_job_cache(self) -> bool:
-        """Whether this is the cache of a person's jobs; see `node.volumes.caches`."""
+        """Whether this is the cache of a person's jobs; see `node.volumes.services`."""
         return self.name == JOB_CACHE_VOLUME
 
     def update_settled_bytes(self) -> None:

@@ -8,7 +8,7 @@ from uuid import UUID
 from node.hosts.selectors import get_leader_node
 from node.machines.services.hardware import record_node_event
 from node.models import Node, NodeEvent
-from node.statements.presence import MachineWasOffline
+from node.statements import MachineWasOffline
 from node.workers.selectors import NODE_LOST_TIMEOUT
 
 DOWNTIME: Final = "downtime"

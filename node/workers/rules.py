@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from capabilities.rules.refusal import Refusal
-from node.hosts.rules.lease import get_own_leader_term
+from node.hosts.rules import get_own_leader_term
 
 # `./dms worker` sets it for its processes: the DID of the host node, whose key is not on this machine.
 HOST_VARIABLE = "DMS_HOST_DID"

@@ -31,7 +31,7 @@ from node.peers.services.hello import GREET
 from node.peers.services.invitations import require_valid_invitation
 from node.peers.services.peers import read_own_tls_fingerprint, require_own_addresses
 from node.selectors import host_node
-from node.statements.presence import (
+from node.statements import (
     MachineBack,
     MachineInvitationUsed,
     MachineInvited,

@@ -12,7 +12,7 @@ from tests.support.live.operations import free_the_disk, onboard_when_free, remo
 from tests.support.live.timers import QUICK_TIMERS
 from tests.support.require import require
 from tests.support.site import Site, running_site
-from workers.volumes.engine_socket import SOCKET_VARIABLE
+from workers.volumes.folders import SOCKET_VARIABLE
 
 
 @pytest.fixture(scope="package")

@@ -17,7 +17,7 @@ from tests.support.live.operations import shut_down
 from tests.support.require import ROOT
 from tests.support.services import wait_for
 from tests.support.site import Site
-from workers.volumes.engine_socket import SOCKET_VARIABLE
+from workers.volumes.folders import SOCKET_VARIABLE
 
 SHOP = ROOT / "examples" / "compose" / "shop.yaml"
 

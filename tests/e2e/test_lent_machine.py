@@ -14,7 +14,7 @@ import docker
 import httpx
 import pytest
 
-from dmsweb.testbed.rules.plan import LAN_MACHINE, LAN_ROUTER, PORT
+from dmsweb.testbed.rules import LAN_MACHINE, LAN_ROUTER, PORT
 from dmsweb.testbed.state import require_running_testbed
 from tests.support.engine_machines import BEYOND, INTERNET_NAME, run_name_server
 from tests.support.leftovers import list_leftovers

@@ -14,7 +14,7 @@ import pytest
 from packaging.requirements import Requirement
 
 from dmsweb.client_package.wheel import build_client_wheel
-from dmsweb.manual.contents import load_chapters, map_attachments, map_page_sources
+from dmsweb.manual.pages import load_chapters, map_attachments, map_page_sources
 from tests.support.require import require
 from tests.support.wheel import build_wheel, read_locked_versions
 
@@ -97,7 +97,7 @@ def test_the_demo_runs_and_writes_nothing_beside_its_home(installed: Environment
 
 def test_help_has_every_page_and_picture_of_the_manual(installed: Environment) -> None:
     listing = (
-        "from dmsweb.manual.contents import *; "
+        "from dmsweb.manual.pages import *; "
         "print(load_chapters(), *map_page_sources(), *sorted(map_attachments()))"
     )
     python = installed.folder / "venv" / "bin" / "python"

@@ -18,7 +18,7 @@ from playwright.sync_api import expect
 
 from capabilities.rules.refusal import Refusal
 from deployments.networks.rules.clients import CLIENT, NETWORK
-from dmsweb.testbed.rules.plan import LAN_ROUTER
+from dmsweb.testbed.rules import LAN_ROUTER
 from dmsweb.testbed.shell import run_ip_batch, run_program
 from dmsweb.testbed.state import require_running_testbed
 from tests.e2e.browser import open_tab, open_window, run_chromium

@@ -146,8 +146,8 @@ def test_compose_project_is_deployed_with_its_files(client: Client) -> None:
 def test_quiet_job_is_not_polled_and_its_end_is_announced(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("dmsweb.client.live_updates.RECHECK_S", math.inf)
-    monkeypatch.setattr("dmsweb.client.live_updates.HANDSHAKE_TIMEOUT_S", TIMEOUT_S)
+    monkeypatch.setattr("dmsweb.client.waiting.RECHECK_S", math.inf)
+    monkeypatch.setattr("dmsweb.client.waiting.HANDSHAKE_TIMEOUT_S", TIMEOUT_S)
     job = client.run(IMAGE, ["sh", "-c", "echo started; sleep 600"], **SMALL)
     assert next(job.logs(follow=True)) == "started"
     with (
@@ -161,5 +161,5 @@ def test_quiet_job_is_not_polled_and_its_end_is_announced(
 
 
 def test_end_of_an_array_is_announced(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dmsweb.client.live_updates.RECHECK_S", math.inf)
+    monkeypatch.setattr("dmsweb.client.waiting.RECHECK_S", math.inf)
     assert client.run(IMAGE, "true", array=range(2), **SMALL).wait().ended

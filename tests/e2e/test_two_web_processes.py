@@ -17,7 +17,7 @@ from websockets.sync.client import ClientConnection, connect
 from websockets.typing import Origin
 
 from capabilities.config.numbers import NUMBERS
-from dmsweb.sockets.watch import ACCESS_ENDED
+from dmsweb.sockets.access import ACCESS_ENDED
 from tests.support.engine import connect_to_engine
 from tests.support.live.operations import deploy, make_ensemble, onboard_when_free, shut_down, wait_for_status
 from tests.support.live.timers import QUICK_TIMERS

@@ -23,8 +23,8 @@ if __name__ == "__main__":
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Part
-from deployments.remote.services import part_responses
-from deployments.remote.services.part_requests import DuePartMessage
+from deployments.remote.services import part_messages
+from deployments.remote.services.part_messages import DuePartMessage
 from deployments.rules.paths import PART
 from dmsweb.database.schema import migrate_if_needed
 from node.models import Node
@@ -79,7 +79,7 @@ def one_of_many_gets_the_claim(node: Node) -> None:
 
     def race() -> None:
         together.wait(WAIT_S)
-        if part_responses.claim_part(part.pk, timezone.now()):
+        if part_messages.claim_part(part.pk, timezone.now()):
             with winners.get_lock():
                 winners.value += 1
 
@@ -93,19 +93,19 @@ def a_paused_holder_of_a_part_changes_nothing(node: Node) -> None:
     message = DuePartMessage(PART, {}, part.generation)
 
     def late(pause: Callable[[], None]) -> None:
-        mine = part_responses.claim_part(part.pk, timezone.now())
+        mine = part_messages.claim_part(part.pk, timezone.now())
         assert mine
         pause()
         with pytest.raises(Interrupted):
-            part_responses.record_part_unreachable(mine, message, "silent", timezone.now())
+            part_messages.record_part_unreachable(mine, message, "silent", timezone.now())
         with pytest.raises(Interrupted):
-            part_responses.record_part_response(mine, message, {"Ports": {}}, timezone.now())
+            part_messages.record_part_response(mine, message, {"Ports": {}}, timezone.now())
         with pytest.raises(Interrupted):
-            part_responses.record_part_refusal(mine, message, Refusal("full", "no room"), timezone.now())
+            part_messages.record_part_refusal(mine, message, Refusal("full", "no room"), timezone.now())
         mine.release()
 
     first = paused(late)
-    assert part_responses.claim_part(part.pk, timezone.now() + LATER)
+    assert part_messages.claim_part(part.pk, timezone.now() + LATER)
     before = Part.objects.values().get(pk=part.pk)
     ends_well(first)
     assert Part.objects.values().get(pk=part.pk) == before
@@ -117,7 +117,7 @@ def only_the_claims_of_an_ended_worker_are_dropped(node: Node) -> None:
         part = part_of(row)
 
         def hold(pause: Callable[[], None]) -> None:
-            assert part_responses.claim_part(part.pk, timezone.now())
+            assert part_messages.claim_part(part.pk, timezone.now())
             pause()
 
         return paused(hold), Part.objects.filter(pk=part.pk).exclude(lease_until=None).exists
@@ -128,7 +128,7 @@ def only_the_claims_of_an_ended_worker_are_dropped(node: Node) -> None:
     killed.kill()
     killed.join(WAIT_S)
     assert [detect_ended_workers(), detect_ended_workers()] == [True, False]
-    part_responses.release_abandoned_part_claims()
+    part_messages.release_abandoned_part_claims()
     assert (of_living(), of_killed()) == (True, False)
     ends_well(living)
 

@@ -14,7 +14,7 @@ from tests.integration.docker_rig import Rig
 from workers.executors.order import ExecutionRequest
 from workers.images.access import OWNER
 from workers.images.building.steps import compute_owner_label
-from workers.uploads.context import BundleBuildContext
+from workers.uploads.inputs import BundleBuildContext
 from workers.uploads.store import BundleStore
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from node.firewall.rules.egress import Egress, Reach
+from node.firewall.rules.policy import Egress, Reach
 from tests.integration.docker_rig import Rig
 from tests.support.engine_machines import (
     BEYOND,

@@ -10,7 +10,7 @@ from deployments.ensemble.model import KeySpec
 from deployments.rules.ports import PortBinding
 from workers.executors.base import ExecutorError
 from workers.executors.order import Mount
-from workers.secrets.keys import SSH, build_key_copies
+from workers.secrets.delivery import SSH, build_key_copies
 
 COUNT = "echo x >> /starts; grep -c x /starts"
 # The first start changes the image's files in every way. Each start then describes them.

@@ -7,8 +7,7 @@ from node.models import Onboarding
 from tests.support.executors.stepped_site import SteppedSite, get_allocation, make_container, site
 from tests.support.results import read_files
 from workers.results.remote import AllocationResults
-from workers.runner.disks import enforce_disk_limit
-from workers.runner.free_disk import enforce_free_disk, measure_results
+from workers.runner.disk_limits import enforce_disk_limit, enforce_free_disk, measure_results
 
 __all__ = ["site"]
 pytestmark = pytest.mark.django_db

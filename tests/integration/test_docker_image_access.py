@@ -27,7 +27,7 @@ from tests.support.engine import is_podman
 from workers.docker.engine import Engine
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import ExecutionRequest
-from workers.images import checks, marks, supply
+from workers.images import access, checks, supply
 from workers.images.base import REFERENCE
 
 LOGIN = {"username": "user", "password": "secret"}
@@ -129,7 +129,7 @@ def private(
             if name.startswith(repository):  # the base image may have this name, too
                 with suppress(NotFound):
                     docker_client.images.remove(name, force=True)
-    for volume in docker_client.volumes.list(filters={"label": f"{marks.REPOSITORY}={repository}"}):
+    for volume in docker_client.volumes.list(filters={"label": f"{access.REPOSITORY}={repository}"}):
         with suppress(APIError):
             volume.remove()
     rig.docker.stock.list_images()
@@ -154,7 +154,7 @@ def test_privately_pulled_image_is_hidden_from_other_sites_even_after_its_tag_mo
         assert is_hidden(node, str(old.id))
     pull(other, old.attrs["RepoDigests"][0])
     rig.docker.stock.remove(str(old.id))
-    assert not docker_client.volumes.list(filters={"label": f"{marks.IMAGE}={old.id}"})
+    assert not docker_client.volumes.list(filters={"label": f"{access.IMAGE}={old.id}"})
 
 
 def test_privately_pulled_image_is_protected_before_its_record_is_written(
@@ -301,11 +301,11 @@ def test_tag_that_moves_after_its_check_fails_the_start(
 
 def test_mark_of_a_long_pull_is_renewed(docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch) -> None:
     clock, repository = SimpleNamespace(now=time.time()), f"registry.invalid/{uuid.uuid4().hex}"
-    monkeypatch.setattr(marks, "time", SimpleNamespace(time=lambda: clock.now, monotonic=lambda: clock.now))
-    with marks.mark_during_pull(Engine(), f"{repository}:1", []) as renew_mark:
+    monkeypatch.setattr(access, "time", SimpleNamespace(time=lambda: clock.now, monotonic=lambda: clock.now))
+    with access.mark_during_pull(Engine(), f"{repository}:1", []) as renew_mark:
         for _ in range(6):
             clock.now += 600
             renew_mark()
-            [volume] = docker_client.volumes.list(filters={"label": f"{marks.REPOSITORY}={repository}"})
-            assert float(volume.attrs["Labels"][marks.UNTIL]) > clock.now
-    assert not docker_client.volumes.list(filters={"label": f"{marks.REPOSITORY}={repository}"})
+            [volume] = docker_client.volumes.list(filters={"label": f"{access.REPOSITORY}={repository}"})
+            assert float(volume.attrs["Labels"][access.UNTIL]) > clock.now
+    assert not docker_client.volumes.list(filters={"label": f"{access.REPOSITORY}={repository}"})

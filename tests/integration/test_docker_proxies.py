@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from node.firewall.rules.egress import Egress, Reach
+from node.firewall.rules.policy import Egress, Reach
 from tests.support.require import require
 from workers.docker import browse
 from workers.docker.engine import Engine

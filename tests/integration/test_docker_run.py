@@ -12,7 +12,7 @@ from capabilities.config.numbers import NUMBERS
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support.engine import get_traits
 from workers.docker.rules import container as spec
-from workers.docker.rules.mounts import list_engine_volumes
+from workers.docker.rules.container import list_engine_volumes
 from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.images.base import REFERENCE
 from workers.volumes import folders

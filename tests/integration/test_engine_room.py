@@ -19,7 +19,7 @@ from tests.support.services import wait_for
 from workers.executors import registry
 from workers.executors.base import Cause, EngineFaultError, ExecutorError
 from workers.logs.source import AllocationLogs, get_allocation_log_folder, store_attempt_log
-from workers.runner.disks import enforce_disk_limit
+from workers.runner.disk_limits import enforce_disk_limit
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

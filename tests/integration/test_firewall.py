@@ -19,11 +19,11 @@ from deployments.ensemble.workload.model import Workload
 from deployments.ensemble.workload.networks import IN_NETWORKS
 from deployments.rules.ports import PortBinding
 from dmsweb.testbed.shell import PATH, build_netns_prefix
-from node.firewall.rules.egress import Egress, FirewallOpening, FirewallVerification, Reach
+from node.firewall.rules.policy import Egress, FirewallOpening, FirewallVerification, Reach
 from node.firewall.rules.standing import State as Standing
 from node.firewall.selectors import get_firewall_status
 from node.models import NodeEvent
-from node.statements.firewall import FirewallTampered
+from node.statements import FirewallTampered
 from tests.integration.docker_builds import Build
 from tests.integration.docker_rig import wait_for
 from tests.integration.firewall_rig import (
@@ -42,7 +42,8 @@ from tests.support.engine_machines import BEYOND, INTERNET_NAME
 from tests.support.namespaces import MOCK_PORT, Namespace
 from tests.support.node.hardware import make_node
 from workers.executors.base import Cause, ExecutionState, ExecutorError
-from workers.firewall import rules, table, verifier
+from workers.firewall import firewall as verifier
+from workers.firewall import rules, table
 from workers.firewall.watch import STOPPED, FirewallWatch
 from workers.images.base import REFERENCE
 

@@ -18,7 +18,7 @@ from workers.docker import host_files
 from workers.docker.host_files import HostPath
 from workers.docker.starting import volumes
 from workers.executors.order import Mount
-from workers.uploads.copied_uploads import CopiedUpload, find_uploaded_files
+from workers.uploads.inputs import CopiedUpload, find_uploaded_files
 from workers.uploads.store import BundleStore
 from workers.volumes.folders import prepare_volume_mounts
 

@@ -16,7 +16,7 @@ from capabilities.key.rules import keystore
 from capabilities.key.rules.did import encode_did_key
 from dmsweb.home import Home
 from dmsweb.launch.hosts.kit import FILES
-from dmsweb.testbed.rules.plan import MACHINE, PORT
+from dmsweb.testbed.rules import MACHINE, PORT
 from dmsweb.testbed.state import require_running_testbed
 from tests.support.backups import S3_KEYS, serve_s3_bucket
 from tests.support.live.storage_task import run_printing_task

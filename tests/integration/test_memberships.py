@@ -17,7 +17,7 @@ from tests.support.multisite.subnet_members import (
     make_subnet_plan,
 )
 from tests.support.require import require
-from workers.networks.names import routes
+from workers.networks.names import subnets
 
 DEFAULT, BACK = {"name": "default"}, {"name": "back", "internal": True}
 ENGINE_RESOLVER = "127.0.0.11"
@@ -35,8 +35,8 @@ def machines() -> Iterator[MachineNetwork]:
 def nodes(
     machines: MachineNetwork, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[tuple[MemberNode, MemberNode]]:
-    monkeypatch.setattr(routes, "TABLES", Path("/proc/thread-self/net/fib_trie"))
-    monkeypatch.setattr(routes, "RESOLVERS", (tmp_path / "resolv.conf",))
+    monkeypatch.setattr(subnets, "TABLES", Path("/proc/thread-self/net/fib_trie"))
+    monkeypatch.setattr(subnets, "RESOLVERS", (tmp_path / "resolv.conf",))
     left = MemberNode(machines.machines[0], tmp_path / "left")
     right = MemberNode(machines.machines[1], tmp_path / "right", left.deployment)
     (tmp_path / "resolv.conf").write_text(f"nameserver {right.machine.router}\n")

@@ -19,7 +19,7 @@ from tests.support.storage.file_store import upload_folder
 from workers.caches.folders import get_cache_folder
 from workers.docker.projects import folder as project_folder
 from workers.executors.order import ContainerView, ExecutionRequest, Mount
-from workers.uploads.copied_uploads import CopiedUpload
+from workers.uploads.inputs import CopiedUpload
 from workers.uploads.store import BundleStore
 
 ALL = {"train.sh", "data/a", "data/b", "src/c"}

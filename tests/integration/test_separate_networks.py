@@ -9,7 +9,7 @@ from deployments.ensemble.workload.networks import IN_NETWORKS
 from tests.integration.docker_rig import Rig
 from workers.executors.base import ExecutorError
 from workers.executors.order import ExecutionRequest
-from workers.networks.names import routes
+from workers.networks.names import subnets
 
 Tree = dict[str, Any]
 FRONT = {"name": "front"}
@@ -41,7 +41,7 @@ def test_subnet_may_not_overlap_the_machine_or_another_deployment(
     other.docker.start(sleeper(other, chosen(242)))
     tables = tmp_path / "fib_trie"
     tables.write_text("Id 52:\n  |-- 10.213.243.7\n     /32 universe UNICAST\n")
-    monkeypatch.setattr(routes, "TABLES", tables)
+    monkeypatch.setattr(subnets, "TABLES", tables)
     for network, guest, reason in (
         (chosen(242), False, "overlaps 10.213.242.0/24 of the network dms-"),
         (chosen(242), True, "overlaps another network on this machine"),

@@ -11,7 +11,7 @@ from docker import DockerClient
 
 from tests.integration.docker_rig import Rig, rig
 from workers.docker.rules.container import format_container_name
-from workers.docker.starting import subpaths
+from workers.docker.starting import volumes as subpaths
 from workers.executors.base import ExecutorError
 from workers.executors.order import Mount
 

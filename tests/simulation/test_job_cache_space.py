@@ -5,12 +5,11 @@ import os
 import pytest
 
 from node.models import Onboarding, Volume
-from node.statements.resources import ClearingCause
-from node.volumes.caches import list_caches
+from node.statements import ClearingCause
+from node.volumes.services import list_caches
 from tests.support.simulation.ensembles import make_job
 from workers.caches.services import clear_cache
-from workers.runner.disks import enforce_disk_limit
-from workers.runner.free_disk import enforce_free_disk
+from workers.runner.disk_limits import enforce_disk_limit, enforce_free_disk
 from workers.volumes.services import VOLUME_METER
 
 MIB = 1 << 20
@@ -85,6 +84,6 @@ def test_job_restarts_with_an_empty_cache_if_earlier_files_take_its_space(world,
 
 def test_job_cannot_put_off_its_end_by_shrinking_its_cache(home, monkeypatch):
     job = start_job(home, "new.bin")
-    monkeypatch.setattr("workers.runner.free_disk.reclaim_project_space", lambda *_: True)
+    monkeypatch.setattr("workers.runner.disk_limits.reclaim_project_space", lambda *_: True)
 
     assert [check_disk(job, offer_mib=1.5), check_disk(job)] == [False, True]

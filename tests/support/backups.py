@@ -11,7 +11,7 @@ import httpx
 from minio import Minio
 
 from node.backups.models import BackupRepository
-from node.backups.rules.location import RepositoryLocation
+from node.backups.rules import RepositoryLocation
 from node.backups.services import seal_repository_location
 from tests.support.require import require
 from tests.support.restic_repository import create_repository

@@ -20,14 +20,15 @@ from pathlib import Path
 import docker
 
 from dmsweb.testbed import cleanup, engine, network
-from dmsweb.testbed.lan import BEYOND
-from dmsweb.testbed.rules.links import LinkConditions, make_pair
-from dmsweb.testbed.rules.plan import (
+from dmsweb.testbed.network import BEYOND
+from dmsweb.testbed.rules import (
     INTERNET,
     LAN_ROUTER,
     PUBLIC_NETWORK,
     BedLayout,
+    LinkConditions,
     MachineLayout,
+    make_pair,
 )
 from dmsweb.testbed.site import kill_machine
 from tests.support.namespaces import Namespace

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from dmsweb.manual.contents import CHANGELOG_PAGE, load_chapters, map_page_sources
+from dmsweb.manual.pages import CHANGELOG_PAGE, load_chapters, map_page_sources
 
 # The examples of the REST API and of high availability have their own tests.
 OUTSIDE_GUIDE = ("reference/", "site/high-availability", CHANGELOG_PAGE)

@@ -17,7 +17,7 @@ import pytest
 from capabilities.config.garbage_collection import freeze_loaded_objects
 from capabilities.rules.product import ROOT
 from dmsweb.launch.assets import try_update_static_assets
-from dmsweb.testbed.rules.plan import SEALED_PREFIX
+from dmsweb.testbed.rules import SEALED_PREFIX
 from tests.launcher.pytest_run import DATABASE_VARIABLE, ROOT_VARIABLE
 
 # What a developer's shell may carry and no test may depend on.

@@ -209,7 +209,7 @@ def _guest_kernel() -> str:
 
 def _testbed() -> str:
     from capabilities.rules.refusal import Refusal
-    from dmsweb.testbed.requirements import require_prerequisites
+    from dmsweb.testbed.bed import require_prerequisites
 
     try:
         require_prerequisites(engines=True)

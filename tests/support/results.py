@@ -8,8 +8,7 @@ from deployments.formats.entries import FILE
 from deployments.results.rules.descriptions import AttemptResults, Omission
 from deployments.results.versions import record_results
 from tests.support.archives import make_archive
-from workers.results.archive_import import import_archive
-from workers.results.builder import ResultsBuilder
+from workers.results.builder import ResultsBuilder, import_archive
 from workers.results.store import ResultsStore
 
 

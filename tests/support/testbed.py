@@ -24,7 +24,7 @@ from typing import Any
 import pytest
 
 from dmsweb.testbed.bed import get_machine
-from dmsweb.testbed.rules.plan import IROH_RELAY_URL, BedLayout
+from dmsweb.testbed.rules import IROH_RELAY_URL, BedLayout
 from dmsweb.testbed.site import build_home_command
 from dmsweb.testbed.state import load, require_running_testbed
 from tests.support import forked

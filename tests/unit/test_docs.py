@@ -16,7 +16,7 @@ from devtools.references.variables import GROUPS
 from dmsweb.cli.common.command_line import PassthroughCommand
 from dmsweb.cli.help.table import ALIASES
 from dmsweb.cli.main import cli
-from dmsweb.manual.contents import DEVELOPMENT, load_chapters, map_page_sources
+from dmsweb.manual.pages import DEVELOPMENT, load_chapters, map_page_sources
 from tests.support.apps.science import PYTORCH
 from tests.support.guide import list_guide_pages, parse_steps
 from tests.support.require import ROOT

@@ -11,11 +11,11 @@ from capabilities.rules.refusal import Refusal
 from deployments.ensemble.model import AllocationSpec, Ensemble
 from deployments.ensemble.parse import EnsembleParseResult, parse_ensemble
 from deployments.images.services import list_disk_image_names
-from deployments.networks.rules.needs import iter_segment_needs
+from deployments.networks.rules.parties import iter_segment_needs
 from deployments.one_offs.rules import get_one_off_service
 from deployments.rules.container_rights import is_affected_by_restrictions
 from deployments.sleep.rules import apply_sleep_defaults
-from deployments.submission.image_tags import has_mutable_tag
+from deployments.submission.version_changes import has_mutable_tag
 from deployments.updates.rules.assets import iter_image_assets
 from workers.executors.registry import resolve_container_name
 

@@ -9,8 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from dmsweb.manual.contents import CONTENTS, DOCS, load_chapters, map_page_sources
-from dmsweb.manual.pages import load_manual_page
+from dmsweb.manual.pages import CONTENTS, DOCS, load_chapters, load_manual_page, map_page_sources
 from tests.support.require import ROOT
 
 pytestmark = pytest.mark.ci

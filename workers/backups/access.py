@@ -8,11 +8,15 @@ from django.conf import settings
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
-from node.backups.rules.location import RepositoryLocation, build_backup_setting_refusal
-from node.backups.rules.restic_errors import EXISTS, WRONG_KEY
-from node.backups.rules.snapshots import ListedSnapshot
+from node.backups.rules import (
+    EXISTS,
+    WRONG_KEY,
+    ListedSnapshot,
+    RepositoryLocation,
+    build_backup_setting_refusal,
+)
 from node.backups.selectors import require_backup_repository, unseal_repository_location
-from node.backups.snapshots import sync_snapshot_rows
+from node.backups.services import sync_snapshot_rows
 from node.pages.rules.formats import format_count
 from workers.backups.restic import Restic
 from workers.uploads.removal import remove_folder

@@ -29,15 +29,19 @@ import psutil
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.backoff import compute_backoff_s
 from capabilities.rules.refusal import Refusal
-from node.backups.rules.location import (
+from node.backups.rules import (
+    FULL,
+    LOCKED,
+    ListedSnapshot,
     RepositoryAddress,
     RepositoryKind,
     RepositoryLocation,
+    SavedSnapshot,
+    SnapshotFile,
+    SnapshotTags,
+    build_restic_refusal,
     parse_ssh_host_key,
 )
-from node.backups.rules.restic_errors import FULL, LOCKED, build_restic_refusal
-from node.backups.rules.snapshots import ListedSnapshot, SavedSnapshot, SnapshotFile
-from node.backups.rules.tags import SnapshotTags
 from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
 
 # A snapshot builds on the last one of the same host and folder, and a container's host name changes.

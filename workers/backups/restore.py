@@ -21,7 +21,7 @@ from deployments.models import Transfer
 from deployments.rules.states import TRANSFER_OPEN
 from deployments.worker_interfaces import ExecCommand, Terminal
 from node.backups.models import Snapshot
-from node.backups.rules.snapshots import SnapshotFile
+from node.backups.rules import SnapshotFile
 from node.machines.rules.quantities import format_byte_size
 from node.models import Volume
 from node.workers.stopping import raise_if_stopping

@@ -1,14 +1,21 @@
-"""Saves volumes: runs the commands of their services, pauses those that ask for it, and hands the files to restic.
+"""Backs up volumes: runs their services' backup commands, pauses those that ask for it, and runs restic.
 
 restic reads a volume in place (`mount_view`), unless it is on another machine, is saved with a pause, or the site runs
 without root. Those are first copied to the host node (`mirror`).
+
+restic opens files by their paths. A workload that swaps a folder for a link meanwhile would get any file of the machine
+into its backup. So restic gets a view of its own, in which the kernel follows no link and opens no device.
 """
 
+import functools
 import hashlib
 import logging
 import os
+import shutil
+import subprocess
+import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
@@ -16,26 +23,32 @@ from pathlib import Path
 from typing import Final
 
 from django.conf import settings
+from django.utils import timezone
 from redis import RedisError
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.backups.dumps import (
+from deployments.backups.selectors import (
+    VolumeWriter,
     describe_missing_dump,
+    explain_backup_blocker,
     find_fallback_volumes,
+    find_missing_dumps,
     find_service_writers,
+    list_volume_writers,
 )
-from deployments.backups.selectors import VolumeWriter, explain_backup_blocker, list_volume_writers
 from deployments.backups.services import record_backup_outcome, report_completeness
-from deployments.backups.statements import PausedForBackup
+from deployments.backups.statements import BackupWithoutDump, PausedForBackup
 from deployments.browse.rules import PAUSE
-from deployments.models import VolumeBackup
-from deployments.rules.events import EventKind
+from deployments.models import Deployment, VolumeBackup
+from deployments.rules import states
+from deployments.rules.events import FIELD_MAX, EventKind
 from deployments.services.timeline import record_timeline_event
+from deployments.sleep.services import resume_sleep, wake_sleeping_deployment
 from deployments.worker_interfaces import ExecCommand, OpenFailedError
 from node.backups.models import Snapshot
-from node.backups.rules.snapshots import SavedSnapshot
-from node.backups.rules.tags import CHANGED_WHILE_READ, SnapshotTags
+from node.backups.rules import CHANGED_WHILE_READ, SavedSnapshot, SnapshotTags
 from node.backups.services import build_volume_snapshot_tags, record_snapshot
 from node.models import Volume
 from node.selectors import local_node
@@ -43,9 +56,7 @@ from node.volumes.services import rename_pending_volume_folders
 from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
 from workers.backups import owners
 from workers.backups.access import open_site_repository
-from workers.backups.dumps import find_running_writers, make_dumps
 from workers.backups.mirror import Mirror, delete_mirror, lock_volume_backup, trim_mirrors
-from workers.backups.mount_view import build_mount_view_command, can_create_mount_view
 from workers.backups.restic import Restic
 from workers.backups.timed_command import TimedCommand
 from workers.browse.tree import FileOperationError
@@ -62,6 +73,12 @@ TRIES: Final = 3
 BUSY_CODES: Final = ("no_answer", Cause.ENGINE_UNREACHABLE)
 BUSY_PATIENCE_S: Final = 120.0
 BUSY_RETRY_S: Final = 2.0
+
+POLL_S: Final = 0.5
+RETRY_S: Final = 3.0
+
+MOUNT: Final = 'mount --bind -o ro,nodev,nosymfollow "$1" "$1" && shift && exec "$@"'
+PROBE_S: Final = 10.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -324,3 +341,120 @@ def _describe_snapshot_problem(volume: Volume, unread: Sequence[str], *, direct:
     if direct and (started := [writer for writer in list_volume_writers(volume) if writer.wishes.pause]):
         return f"{started[0]} needs a pause, and has started during the backup"
     return f"{len(unread)} of its files could not be read" if unread else ""
+
+
+def find_running_writers(volumes: Sequence[Volume]) -> list[VolumeWriter]:
+    """Return the running allocations that may write to any of the volumes."""
+    writers = (writer for volume in volumes for writer in list_volume_writers(volume))
+    return list({writer.allocation.pk: writer for writer in writers if writer.is_running}.values())
+
+
+def make_dumps(volumes: Sequence[Volume]) -> list[VolumeWriter]:
+    """Run the backup commands for these volumes, and return the services whose dump is missing.
+
+    Raise FileOperationError if the command of a running service fails.
+    """
+    dumped = [
+        writer
+        for writer in find_running_writers(volumes)
+        if writer.wishes.command and not writer.allocation.deployment.stopping
+    ]
+    for writer in dumped:
+        _run_command(writer)
+    for deployment in {writer.allocation.deployment for writer in find_missing_dumps(volumes, dumped=dumped)}:
+        if deployment.sleeping:
+            dumped += _dump_sleeper(deployment, volumes)
+    return find_missing_dumps(volumes, dumped=dumped)
+
+
+def _dump_sleeper(deployment: Deployment, volumes: Sequence[Volume]) -> list[VolumeWriter]:
+    """Wake a deployment for its backup commands, and return the services whose command has succeeded."""
+    dumped, woken_at = [], timezone.now()
+    try:
+        _wake(deployment)
+        for writer in find_running_writers(volumes):
+            if writer.wishes.command and writer.allocation.deployment_id == deployment.pk:
+                _run_command_when_ready(writer)
+                dumped.append(writer)
+    except (FileOperationError, Refusal, OpenFailedError, ExecutorError) as error:
+        record_timeline_event(deployment, EventKind.NOTICE, BackupWithoutDump(str(error)[:FIELD_MAX]))
+    if resume_sleep(deployment.pk, unused_since=woken_at):
+        _wait_until_stopped(deployment)  # files that are read during a shutdown may not fit together
+    return dumped
+
+
+def _wake(deployment: Deployment) -> None:
+    def has_settled() -> bool:
+        return deployment.status in (states.RUNNING, *states.TERMINAL) or deployment.queued_at is not None
+
+    _wait_until_stopped(deployment)  # it may still be falling asleep
+    wake_sleeping_deployment(deployment.pk, "a backup")
+    _wait_until(deployment, has_settled)
+    if deployment.status != states.RUNNING:
+        raise FileOperationError("not_woken", f"it did not wake: {deployment.reason or deployment.status}")
+
+
+def _wait_until_stopped(deployment: Deployment) -> None:
+    _wait_until(deployment, lambda: deployment.completed_at is not None or not deployment.stopping)
+
+
+def _wait_until(deployment: Deployment, condition: Callable[[], bool]) -> None:
+    """Reload a deployment until the condition holds, for at most as long as a visitor waits for a wake."""
+    deadline = time.monotonic() + NUMBERS.visit_wake_s
+    deployment.refresh_from_db()
+    while not condition() and time.monotonic() < deadline:
+        sleep_unless_stopping(POLL_S)
+        deployment.refresh_from_db()
+
+
+def _run_command_when_ready(writer: VolumeWriter) -> None:
+    """Repeat a failing command for a while: without a health check, a database runs before it takes connections."""
+    deadline = time.monotonic() + NUMBERS.backup_ready_s
+    while True:
+        try:
+            return _run_command(writer)
+        except FileOperationError:
+            if time.monotonic() >= deadline:
+                raise
+        sleep_unless_stopping(RETRY_S)
+
+
+def _run_command(writer: VolumeWriter) -> None:
+    """Run the command of a service. Its output may hold secrets, so no message has it."""
+    within_s = writer.wishes.timeout_ns / 1e9 or NUMBERS.backup_command_s
+    terminal = AllocationTerminals().open(writer.allocation.pk, ExecCommand(argv=writer.wishes.command))
+    with TimedCommand(terminal, within_s) as running:
+        code = running.finish()
+    if running.timed_out:
+        raise FileOperationError(
+            "command_failed",
+            f"the backup command of {writer} took more than {within_s:g} s: raise its timeout",
+        )
+    if code != 0:
+        how = "was cut off" if code is None else f"ended with exit code {code}"
+        raise FileOperationError(
+            "command_failed", f"the backup command of {writer} {how}; {DMS} exec shows what it prints"
+        )
+
+
+def build_mount_view_command(folder: Path) -> tuple[str, ...]:
+    """Return the words before a command that give it this view of a folder."""
+    return shutil.which("unshare") or "unshare", "--mount", "/bin/sh", "-c", MOUNT, "sh", str(folder)
+
+
+@functools.cache
+def can_create_mount_view() -> bool:
+    """Say whether this process can make such a view. That takes the right to mount, and Linux 5.10."""
+    with tempfile.TemporaryDirectory() as name:
+        (link := Path(name, "link")).symlink_to("/")
+        probe = [
+            *build_mount_view_command(link.parent),
+            "/bin/sh",
+            "-c",
+            'test -h "$0" && ! test -d "$0"',
+            str(link),
+        ]
+        try:
+            return subprocess.run(probe, capture_output=True, timeout=PROBE_S, check=False).returncode == 0
+        except OSError, subprocess.TimeoutExpired:
+            return False

@@ -14,13 +14,13 @@ from capabilities.rules.full_disk import find_engine_root
 from deployments.allocations.selectors import load_last_disk_use
 from deployments.lending.leftovers import is_ended_site
 from deployments.models import Allocation
-from deployments.rules.free_disk import CacheSize, Shortage, choose_caches_to_clear
+from deployments.rules.limits import CacheSize, Shortage, choose_caches_to_clear
 from node.machines.services.ledger import ledger
 from node.models import Node, Volume
-from node.statements.resources import ClearingCause
-from node.volumes.caches import list_caches
+from node.statements import ClearingCause
+from node.volumes.services import list_caches
 from workers.caches.services import clear_cache
-from workers.volumes.disk_pools import iter_owner_limits, measure_disk_at
+from workers.volumes.limits import iter_owner_limits, measure_disk_at
 
 
 def maintain_caches(node: Node, shortfall_bytes: int = 0) -> int:

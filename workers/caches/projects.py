@@ -5,10 +5,10 @@ from collections.abc import Sequence
 from django.conf import settings
 
 from node.models import Node, Volume
-from node.volumes.caches import list_caches
+from node.volumes.services import list_caches
 from workers.caches.results import discard_cached_results
 from workers.images.maintenance import find_docker_executor
-from workers.volumes.disk_pools import measure_disk_at
+from workers.volumes.limits import measure_disk_at
 from workers.volumes.services import VOLUME_METER
 
 

@@ -12,11 +12,10 @@ from deployments.models import Allocation
 from deployments.volumes.unnamed import VolumeBusyError
 from node.machines.services.hardware import record_node_event
 from node.models import Volume
-from node.statements.resources import CacheCleared, ClearingCause
-from node.volumes.caches import end_cache_use, list_caches, record_cache_use
+from node.statements import CacheCleared, ClearingCause
 from node.volumes.person_keys import derive_keeper_folder
 from node.volumes.rules import EMPTY_CACHE_BYTES, JOB_CACHE_VOLUME
-from node.volumes.services import request_volume_deletion
+from node.volumes.services import end_cache_use, list_caches, record_cache_use, request_volume_deletion
 from workers.executors.base import Cause, ExecutorError
 from workers.volumes.folders import get_volume_folder
 from workers.volumes.services import purge_deleted_volume, set_deleted_volumes_aside

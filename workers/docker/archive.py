@@ -13,7 +13,7 @@ from workers.docker.host_files import HostPath
 from workers.docker.podman import normalize_path_stat
 from workers.docker.rules.documents import Container
 from workers.docker.starting.job_cache import find_cache_folder
-from workers.docker.starting.subpaths import hold_subpath_mounts
+from workers.docker.starting.volumes import hold_subpath_mounts
 from workers.executors.base import AbsentPathError, Cause, ExecutorError
 
 CHUNK_BYTES = 2 << 20

@@ -30,8 +30,8 @@ from workers.browse.local_process import (
 )
 from workers.docker.engine import Engine
 from workers.docker.hijack import open_hijacked_stream
+from workers.docker.rules.confinement import UNCONFINED
 from workers.docker.rules.documents import Container
-from workers.docker.rules.selinux import UNCONFINED
 from workers.docker.streams import iter_frames
 from workers.docker.terminal import STREAMS, is_pid_in_container, iter_socket_chunks
 from workers.executors.base import Cause, ExecutorError

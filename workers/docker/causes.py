@@ -1,4 +1,4 @@
-"""Why containers ended: causes that this node has stored, and ends that came with a restart of the engine.
+"""Finds out why a container ended: a stored cause, a restart of the engine, or a command that could not start.
 
 An engine that restarts without `live-restore` ends its containers as a kill would: with exit code 137 or 143, and
 without the out-of-memory flag. A workload that handles SIGTERM ends with its own exit code instead, shortly before the
@@ -14,12 +14,15 @@ socket, if that is visible.
 """
 
 import hashlib
+import io
 import json
 import socket
 import struct
-from contextlib import suppress
-from dataclasses import dataclass
+import tarfile
+from contextlib import closing, suppress
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -29,12 +32,16 @@ from docker.errors import NotFound
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.atomic_files import write_atomically
 from deployments.ensemble.model import AllocationType
+from workers.docker.archive import open_container_archive
 from workers.docker.engine import Engine
-from workers.docker.job_init.rules import JOB_WITHOUT_INIT
+from workers.docker.job_init.rules import JOB_WITHOUT_INIT, find_marker
+from workers.docker.rules import state
 from workers.docker.rules.documents import Container
-from workers.docker.rules.state import get_allocation_type, parse_engine_time
+from workers.docker.rules.state import HEAD_BYTES, FileHead, get_allocation_type, parse_engine_time
 from workers.executors.base import Cause, Execution, ExecutorError
 from workers.runtime.boot import find_last_shutdown_time, is_machine_shutting_down, read_boot_time
+
+ARCHIVE_START_BYTES: Final = 16 << 10  # enough for the headers of an entry, and the beginning of its content
 
 
 class ExitCauseStore:
@@ -241,3 +248,45 @@ def _find_listener_pid(path: str) -> int:
         pid, _, _ = struct.unpack("3i", client.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, size))
         return int(pid)
     return 0
+
+
+def explain_failed_start(
+    engine: Engine, execution: Execution, document: Container, last_error: str
+) -> Execution:
+    """Return the execution with the cause that its program's file shows, or unchanged if there is none."""
+    read_head = partial(_read_file_head, engine, document)
+    # The execution has ended either way, so a file that cannot be read only costs the explanation.
+    with suppress(ExecutorError, tarfile.TarError):
+        if execution.cause is Cause.START_FAILED:
+            if cause := state.explain_exec_failure(execution.detail, document, read_head):
+                return replace(execution, detail=f"{execution.detail}; {cause}")
+        elif state.is_env_failure_from_crlf(last_error, _get_program(document), document, read_head):
+            detail = f"the command cannot be run: {state.WINDOWS_LINE_ENDINGS}"
+            return replace(execution, cause=Cause.START_FAILED, detail=detail)
+    return execution
+
+
+def _get_program(document: Container) -> str:
+    config = document["Config"]
+    # The entrypoint of a job is its first process, and the job's own entrypoint is a part of the command.
+    entrypoint = () if find_marker(document) else config.get("Entrypoint") or ()
+    return next(iter([*entrypoint, *(config.get("Cmd") or ())]), "")
+
+
+def _read_file_head(engine: Engine, document: Container, path: str) -> FileHead | None:
+    try:
+        _, chunks = open_container_archive(engine, document, path)
+    except ExecutorError as error:
+        if error.cause is Cause.GONE:
+            return None
+        raise
+    start = b""
+    with closing(chunks):
+        while len(start) < ARCHIVE_START_BYTES and (chunk := next(chunks, b"")):
+            start += chunk
+    with tarfile.open(fileobj=io.BytesIO(start), mode="r:") as archive:
+        entry = archive.next()
+    if entry is None:
+        return None
+    content = start[entry.offset_data :][: min(entry.size, HEAD_BYTES)]
+    return FileHead(entry.mode, content, entry.isdir())

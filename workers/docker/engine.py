@@ -24,7 +24,7 @@ from docker.utils.config import find_config_file
 from capabilities.config.numbers import NUMBERS
 from node.machines.rules.engines import DOCKER_SOCKET, EngineTraits, list_other_sockets
 from workers.docker.podman import PodmanClient
-from workers.docker.rules.limits import list_unsupported_limits
+from workers.docker.rules.confinement import list_unsupported_limits
 from workers.executors.base import Availability, Cause, EngineFaultError, ExecutorError
 
 # The newest version of the Engine API that the tests speak. A later one may leave out members that the site reads.

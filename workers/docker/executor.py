@@ -26,19 +26,15 @@ from deployments.networks.rules.names import NameLayout
 from deployments.networks.rules.wire import Report
 from deployments.secrets.rules.masking import SecretMasks
 from deployments.worker_interfaces import ExecCommand, Terminal
-from node.firewall.rules.egress import Egress
+from node.firewall.rules.policy import Egress
 from node.machines.rules.engines import LINKS, SUBPATHS
 from node.machines.rules.gpus import get_gpu_root
 from workers.browse.output_terminal import OutputTerminal
 from workers.docker import archive, browse, causes, events, logs, terminal, usage
 from workers.docker import recording as recorded
-from workers.docker.attach_sessions import ConsoleSession, StdinSession
-from workers.docker.causes import ExitCauseStore
+from workers.docker.causes import ExitCauseStore, explain_failed_start
 from workers.docker.engine import Engine, describe_api_error
-from workers.docker.external_containers import ExternalContainers
-from workers.docker.failed_starts import explain_failed_start
-from workers.docker.hooks.backup_pause import BackupPause
-from workers.docker.hooks.exec_lock import ExecLock
+from workers.docker.hooks.backup_pause import BackupPause, ExecLock
 from workers.docker.hooks.hook_runner import HookDeadline, HookFailedError, HookRunner
 from workers.docker.hooks.rules import build_hook_request
 from workers.docker.job_init import rules as job_init
@@ -50,17 +46,16 @@ from workers.docker.projects.pool import ProjectPool
 from workers.docker.recording import Recording, start_recording
 from workers.docker.rules import container as container_rules
 from workers.docker.rules import state
+from workers.docker.rules.confinement import LIMITS
+from workers.docker.rules.container import RESOLVER, Endpoint, parse_image_healthcheck
 from workers.docker.rules.documents import Container, Image
-from workers.docker.rules.endpoint import RESOLVER, Endpoint
-from workers.docker.rules.healthcheck import parse_image_healthcheck
-from workers.docker.rules.limits import LIMITS
 from workers.docker.starting import volumes
-from workers.docker.starting.preflight import run_container_preflight
-from workers.docker.starting.preparations import Preparations
+from workers.docker.starting.preflight import Preparations, run_container_preflight
 from workers.docker.starting.resumptions import Resumptions
-from workers.docker.starting.subpaths import SubpathVolumeCleaner
+from workers.docker.starting.volumes import SubpathVolumeCleaner
 from workers.docker.stray_paths import find_stray_paths
-from workers.docker.usage import ContainerMeter
+from workers.docker.terminal import ConsoleSession, StdinSession
+from workers.docker.usage import ContainerMeter, ExternalContainers
 from workers.executors.base import (
     EXECUTOR,
     LABEL,

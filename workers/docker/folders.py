@@ -16,7 +16,7 @@ from docker.errors import APIError
 from capabilities.config.numbers import NUMBERS
 from deployments.formats.entries import format_mtime
 from workers.docker.engine import Engine
-from workers.docker.rules.selinux import UNCONFINED
+from workers.docker.rules.confinement import UNCONFINED
 from workers.executors.base import Cause, ExecutorError
 from workers.images import base
 from workers.images.engine_requests import post_and_wait

@@ -27,28 +27,21 @@ from workers.docker.job_init.files import JobInitFiles
 from workers.docker.projects.folder import PROJECT, LentProject
 from workers.docker.proxies import get_container_proxies
 from workers.docker.rules import container as container_rules
-from workers.docker.rules.cuda import CudaFit, check_cuda
-from workers.docker.rules.documents import Config, Container, EndpointSettings, NewContainer
-from workers.docker.rules.endpoint import Endpoint
-from workers.docker.rules.limits import (
+from workers.docker.rules.confinement import (
     describe_missing_limits,
     drop_unsupported_limits,
     parse_refused_limits,
+    relabel_binds,
 )
-from workers.docker.rules.selinux import relabel_binds
+from workers.docker.rules.container import Endpoint
+from workers.docker.rules.cuda import CudaFit, check_cuda
+from workers.docker.rules.documents import Config, Container, EndpointSettings, NewContainer
 from workers.docker.rules.state import is_workload_fault, parse_engine_time, strip_runtime_prefixes
-from workers.docker.starting import (
-    accounts,
-    initial_files,
-    job_cache,
-    network_connections,
-    subpaths,
-    updates,
-    volumes,
-)
-from workers.docker.starting.file_copier import ContainerFileCopier
+from workers.docker.starting import initial_files, job_cache, network_connections, volumes
+from workers.docker.starting import resumptions as updates
 from workers.docker.starting.resumptions import (
     FILES_LOST,
+    ContainerFileCopier,
     PreviousContainer,
     Resumptions,
     digest_extras,
@@ -217,7 +210,7 @@ class ContainerLaunch:
     def _add_missing_account(self, container: str) -> None:
         if job_init.is_job(self._request):
             user = self._request.workload.user or self._fetch_image_config().get("User") or ""
-            accounts.add_missing_account(self._engine, self._request, container, user)
+            initial_files.add_missing_account(self._engine, self._request, container, user)
 
     def _inherit(self) -> PreviousContainer:
         """Take what the attempt before has left. Its files fit only the image that it had."""
@@ -248,7 +241,7 @@ class ContainerLaunch:
             volumes.populate_volumes(self._engine, self._inspect(container), request)
         if not any(mount.subpath for mount in request.mounts):
             return nullcontext()
-        return subpaths.hold_subpath_mounts(self._engine, self._inspect(container))
+        return volumes.hold_subpath_mounts(self._engine, self._inspect(container))
 
     def _inspect(self, container: str) -> Container:
         with self._engine.translate_errors("inspecting the container"):

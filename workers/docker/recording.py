@@ -1,4 +1,4 @@
-"""Records the complete output of a task's container, and reads it again.
+"""Records the complete output of a task's container without duplicates, and reads it again.
 
 The engine processes each line of its own log several times until a reader gets it, which is many times slower than the
 container. This process therefore attaches to the container before its start, as `docker run` does, and one thread
@@ -11,6 +11,9 @@ back, so it only serves while the container runs, and never a reader that needs 
 also gives all pieces of a long line one time, so the last state of a bar gets its time from that copy.
 
 The engine deletes the beginning of a long log. Before that happens, the copy takes the recording's place for good.
+
+The engine does not say at which byte an attached stream begins. A line that is written around that moment may be both
+in the engine's log and in the stream, and only its text shows that.
 """
 
 import os
@@ -38,7 +41,6 @@ from deployments.secrets.rules.masking import MASK, NO_MASKS, SecretMasks, Strea
 from workers.docker import logs
 from workers.docker.engine import Engine
 from workers.docker.hijack import open_hijacked_stream
-from workers.docker.overlap import OverlapFilter
 from workers.docker.streams import HEADER_BYTES
 from workers.executors.base import ExecutorError
 from workers.executors.process import logs as files
@@ -57,6 +59,32 @@ PAUSE_S = 0.01
 THROTTLE_S = 0.2
 FIRST_BYTES = 32
 ENGINE_LINE_BYTES = 16_384
+
+
+class OverlapFilter:
+    """Drops the beginning of an attached stream as far as it repeats the end of `logged`.
+
+    `logged` must hold only the lines since the request to attach, because a job may really print a line again.
+    """
+
+    def __init__(self, logged: bytes) -> None:
+        self._logged = logged
+        self._held = b""
+
+    def drop_repeated(self, text: bytes) -> bytes:
+        """Return the new part of the stream's next text. Hold it back while a longer overlap is possible."""
+        if not self._logged:
+            return text
+        self._held += text
+        if self._logged.find(self._held, 0, -1) >= 0:
+            return b""
+        return self.flush()
+
+    def flush(self) -> bytes:
+        """Return the new part of what is held back. All later text is new."""
+        text = self._held[measure_overlap(self._logged, self._held) :]
+        self._logged = self._held = b""
+        return text
 
 
 class Recording:
@@ -495,3 +523,24 @@ def _read_unrecorded(
                 rest.append((at_ns, number, payload[recorded_bytes:]))
         if rest:
             yield drop_overdrawn_pieces(rest) if query.omit_redraws else rest
+
+
+def measure_overlap(first: bytes, second: bytes) -> int:
+    """Return the length of the longest end of `first` with which `second` begins.
+
+    This is the search of Knuth, Morris and Pratt. Trying each length would take quadratic time on repetitive output.
+    """
+    pattern = second[: len(first)]
+    fallbacks = [0] * len(pattern)
+
+    def extend_match(length: int, byte: int) -> int:
+        while length and pattern[length] != byte:
+            length = fallbacks[length - 1]
+        return length + (pattern[length] == byte)
+
+    for index in range(1, len(pattern)):
+        fallbacks[index] = extend_match(fallbacks[index - 1], pattern[index])
+    length = 0
+    for byte in first[len(first) - len(pattern) :]:
+        length = extend_match(length, byte)
+    return length

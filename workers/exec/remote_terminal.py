@@ -19,13 +19,12 @@ from capabilities.rules.refusal import Refusal
 from deployments.browse.rules import COPYING
 from deployments.models import Allocation
 from deployments.remote.services.routing import RoutedResponse, route_to_allocation, route_to_site
-from deployments.volumes.site_messages import FILES
+from deployments.volumes.messages import FILES
 from deployments.worker_interfaces import ExecCommand, OpenFailedError
 from node.models import Volume
 from node.workers.stopping import shut_down_socket_on_stop
 from workers.streams.channel import ChannelBrokenError, ChannelClosedError
-from workers.streams.node import open_node_stream
-from workers.streams.stream_requests import Exec, VolumeFiles
+from workers.streams.node import Exec, VolumeFiles, open_node_stream
 from workers.transport.sockets import SiteSocket
 
 ALIVE_S = 10.0

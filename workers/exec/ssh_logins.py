@@ -7,8 +7,7 @@ from django.db import transaction
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.exec.checks import is_ssh_login_revoked
-from deployments.exec.ssh_logins import forget_ended_ssh_logins
+from deployments.exec.services import forget_ended_ssh_logins, is_ssh_login_revoked
 from deployments.models import SshLogin
 from deployments.rules.events import EventKind
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event

@@ -1,8 +1,9 @@
-"""Opens terminals in allocations, by the executor of this node or through the node or site that runs them."""
+"""Opens terminals in allocations on any node or site, and hides secrets in the output of `run --tty`."""
 
 import logging
 from dataclasses import replace
 from functools import partial
+from itertools import takewhile
 
 from django.conf import settings
 from django.utils import timezone
@@ -16,6 +17,7 @@ from deployments.models import Allocation
 from deployments.remote.services.routing import load_allocation_site
 from deployments.results.versions import find_space_notice, load_recorded_results
 from deployments.rules import states
+from deployments.secrets.rules.masking import MASK, MIN_BYTES, SecretMasks, StreamReplacer
 from deployments.secrets.services import load_secret_masks
 from deployments.worker_interfaces import ExecCommand, OpenFailedError, Terminal
 from node.models import Volume
@@ -25,7 +27,6 @@ from workers.browse.packer import get_archive_name
 from workers.browse.source import open_folder_files, open_stored_results
 from workers.docker.folders import ENGINE
 from workers.docker.hooks.backup_pause import release_orphaned_pauses
-from workers.exec.masked_terminal import MaskedTerminal
 from workers.exec.remote_terminal import open_remote_terminal
 from workers.executors.base import Cause, ExecutionState, Executor, ExecutorError
 from workers.executors.registry import get_executors
@@ -35,8 +36,7 @@ from workers.results.held_executions import open_execution_packer
 from workers.secrets.paths import list_secret_paths, list_volume_secret_paths
 from workers.streams.node import is_node_elsewhere
 from workers.transfers.launcher import start_volume_endpoint
-from workers.uploads.reservation.server import start_upload
-from workers.uploads.reservation.targets import UploadTarget
+from workers.uploads.reservation.grants import UploadTarget, start_upload
 from workers.volumes.folders import (
     create_volume_folder,
     get_volume_folder,
@@ -47,6 +47,52 @@ from workers.volumes.folders import (
 logger = logging.getLogger(__name__)
 NO_ANSWER = frozenset({Cause.GONE, Cause.ENGINE_UNREACHABLE})
 UNREACHABLE_CODES = frozenset({"unreachable", "no_answer", "node_away"})
+
+STDOUT = 1
+
+
+class MaskedTerminal:
+    """A terminal with one stream, whose output has `***` for each secret; implements `Terminal`."""
+
+    def __init__(self, terminal: Terminal, masks: SecretMasks) -> None:
+        self.handle = terminal.handle
+        self._terminal = terminal
+        self._replacer = StreamReplacer((value, MASK) for value, _ in masks.pairs)
+        # A few bytes that may begin a secret are shown at once, because they may be the echo of a key.
+        self._shown = b""
+
+    def read(self) -> tuple[str, bytes] | None:
+        """Return the next piece of output, None after the last."""
+        while True:
+            output = self._terminal.read()
+            pieces = self._replacer.feed((0, STDOUT, output[1])) if output else self._replacer.flush()
+            text = b"".join(piece[2] for piece in pieces)
+            repeated = sum(takewhile(bool, map(int.__eq__, text, self._shown, strict=False)))
+            text, self._shown = text[repeated:], b"" if text[repeated:] else self._shown[repeated:]
+            if len(held := self._replacer.get_held_text(STDOUT)) < MIN_BYTES:
+                text, self._shown = text + held[len(self._shown) :], held
+            if text:
+                return "stdout", text
+            if output is None:
+                return None
+
+    def write(self, data: bytes) -> None:
+        self._terminal.write(data)
+
+    def close_input(self) -> None:
+        self._terminal.close_input()
+
+    def resize(self, rows: int, columns: int) -> None:
+        self._terminal.resize(rows, columns)
+
+    def signal(self, name: str) -> None:
+        self._terminal.signal(name)
+
+    def wait(self) -> int:
+        return self._terminal.wait()
+
+    def close(self) -> None:
+        self._terminal.close()
 
 
 class AllocationTerminals:

@@ -25,7 +25,7 @@ from deployments.rules.failures import Cause as Cause  # noqa: PLC0414 - executo
 from deployments.scripts.pins import Pins
 from deployments.secrets.rules.masking import SecretMasks
 from deployments.worker_interfaces import ExecCommand, Terminal
-from node.firewall.rules.egress import Egress
+from node.firewall.rules.policy import Egress
 from workers.executors.order import ExecutionRequest, UnnamedVolumeFactory
 
 if TYPE_CHECKING:  # the executor `process` needs only the standard library, and these need pydantic

@@ -39,7 +39,7 @@ from deployments.logs.rules.text import LogPiece, iter_raw_log_text
 from deployments.networks.rules.names import NameLayout
 from deployments.secrets.rules.masking import SecretMasks
 from deployments.worker_interfaces import ExecCommand, Terminal
-from node.firewall.rules.egress import Egress
+from node.firewall.rules.policy import Egress
 from workers.executors import commands
 from workers.executors.base import (
     Cause,

@@ -14,7 +14,7 @@ from deployments.rules.ports import PortBinding
 from deployments.rules.progress import Progress
 from deployments.scripts.pins import Pins
 from deployments.secrets.rules.masking import SecretMasks
-from node.firewall.rules.egress import Egress
+from node.firewall.rules.policy import Egress
 from node.machines.rules.gpus import GpuDocument
 
 

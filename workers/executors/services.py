@@ -11,7 +11,7 @@ from deployments.allocations.rules.usage import compute_cpu_percent
 from node.machines.services.hardware import record_external_containers, record_node_event
 from node.models import ForeignContainer, Node
 from node.pages.live import publish_live_update
-from node.statements.resources import ExecutorAvailable, ExecutorUnavailable
+from node.statements import ExecutorAvailable, ExecutorUnavailable
 from workers.executors.base import ExecutionStats, Executor, ExecutorError, ExternalContainer
 from workers.executors.registry import availability_report, get_executors
 

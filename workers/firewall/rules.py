@@ -10,7 +10,7 @@ from ipaddress import IPv4Address, IPv4Network, collapse_addresses
 from typing import Final
 
 from capabilities.rules.hosts import CLOUD_HOSTS
-from node.firewall.rules.egress import Egress, FirewallOpening, Reach
+from node.firewall.rules.policy import Egress, FirewallOpening, Reach
 
 # Private, shared, loopback, link-local and reserved addresses, and a cloud's own. None is a part of the internet.
 NOT_PUBLIC: Final = CLOUD_HOSTS + tuple(

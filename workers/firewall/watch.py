@@ -1,4 +1,4 @@
-"""Applies the owner's rules to running deployments, proves the firewall from time to time, and stores the result."""
+"""Applies the owner's egress rules to deployments, tests the firewall regularly, and stores the result."""
 
 import logging
 import threading
@@ -14,15 +14,17 @@ from django.conf import settings
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.backoff import compute_backoff_s
 from capabilities.rules.product import DMS
-from deployments.firewall.selectors import compute_node_egresses
-from node.firewall.rules.egress import FirewallVerification
+from deployments.firewall.selectors import compute_deployment_egress, compute_node_egresses
+from deployments.models import Deployment
+from node.firewall.rules.policy import FirewallVerification
 from node.firewall.rules.standing import FirewallStatus, State
 from node.firewall.selectors import get_firewall_status
 from node.firewall.services import EVENT, record_firewall_verification
 from node.machines.services.hardware import record_node_event
 from node.models import Node
-from node.statements.firewall import FirewallStoppedGuests, FirewallTampered
-from workers.executors.base import Cause, ExecutorError
+from node.selectors import local_node
+from node.statements import FirewallStoppedGuests, FirewallTampered
+from workers.executors.base import Cause, ExecutorError, Networking
 from workers.executors.registry import get_executors
 lazy from workers.docker.executor import DockerExecutor
 
@@ -148,3 +150,9 @@ def require_verified_firewall(node: Node) -> None:
     """Raise ExecutorError unless the node's firewall holds."""
     if firewall_watch := get_firewall_watch(node.identity.did):
         firewall_watch.require_verified(node)
+
+
+def apply_deployment_egress(executor: Networking, deployment_id: str) -> None:
+    """Let the executor make networks with a latch for a deployment that needs the firewall. Raise ExecutorError."""
+    if settings.FIREWALL and (deployment := Deployment.objects.filter(pk=deployment_id).first()):
+        executor.set_egress(deployment_id, compute_deployment_egress(deployment, local_node()))

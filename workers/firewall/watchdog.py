@@ -1,14 +1,18 @@
-"""The watchdog: a shell in the engine's own network namespace, which loads the node's table and puts it back.
+"""The watchdog: a shell in the engine's own network namespace, which loads the node's table and restores it.
 
 It runs in a container whose only right is NET_ADMIN, so the site needs no root. It lasts as long as the table: a
 command to it takes milliseconds, and it guards the table also while the site is down.
 """
 
+import os
 import re
+import select
 import shlex
 import uuid
-from collections.abc import Iterable
-from contextlib import closing, suppress
+from collections.abc import Generator, Iterable
+from contextlib import ExitStack, closing, suppress
+from io import FileIO
+from itertools import chain
 from pathlib import Path
 from typing import Final, Unpack
 
@@ -16,13 +20,14 @@ from docker.errors import NotFound
 
 from capabilities.config.numbers import NUMBERS
 from workers.docker.engine import Engine
+from workers.docker.hijack import open_hijacked_stream
+from workers.docker.rules.confinement import ALL, NO_NEW, drop_unsupported_limits
 from workers.docker.rules.container import format_container_name
-from workers.docker.rules.documents import HostConfig, NewContainer
-from workers.docker.rules.limits import drop_unsupported_limits
-from workers.docker.rules.rights import ALL, NO_NEW
+from workers.docker.rules.documents import HostConfig, NewContainer, NewMount
+from workers.docker.streams import iter_frames
 from workers.executors.base import EXECUTOR, LABEL, Cause, ExecutorError
-from workers.firewall import rules, transports
-from workers.images.programs import ProgramImage
+from workers.firewall import rules
+from workers.images.base import ProgramImage
 
 IMAGE: Final = ProgramImage(
     "dms.local/firewall:1",
@@ -54,6 +59,9 @@ done
 printf %s "$reason"
 [ -z "$kept" ] || {{ keep $code >/dev/null 2>&1 & loop=$!; }}
 [ $code = 0 ]"""
+
+CHUNK_BYTES: Final = 1 << 16
+PIPES: Final = ("asked", "said")
 
 
 class WatchdogCommandError(ExecutorError):
@@ -112,7 +120,7 @@ class Watchdog:
         host: HostConfig = {"NetworkMode": "host", "CapAdd": ["NET_ADMIN"], "LogConfig": {"Type": "none"}}
         spec = build_firewall_container(self._engine, self._node_did, IMAGE.reference, ["sh"], **host)
         spec = (
-            transports.attach_named_pipes(spec, self._pipes)
+            attach_named_pipes(spec, self._pipes)
             if self._engine.traits.podman
             else spec | {"OpenStdin": True}
         )
@@ -174,9 +182,9 @@ class Watchdog:
         response_pattern = re.compile(rf"<{token}\n(.*)\n{token}>(\d+)\n".encode(), re.DOTALL)
         request = f"\necho '<{token}'; {{ {script}\n}} </dev/null 2>&1; printf '\\n{token}>%s\\n' $?\n"
         if self._engine.traits.podman:
-            chunks = transports.send_through_pipes(self._pipes, request.encode())
+            chunks = send_through_pipes(self._pipes, request.encode())
         else:
-            chunks = transports.send_through_engine(self._engine, self._name, request.encode())
+            chunks = send_through_engine(self._engine, self._name, request.encode())
         received, match = b"", None
         with closing(chunks), suppress(OSError):
             for data in chunks:
@@ -193,3 +201,48 @@ class Watchdog:
                 Cause.START_FAILED, f"the kernel refuses the rules: {reason or 'it gives no reason'}"
             )
         return output
+
+
+def send_through_engine(engine: Engine, container: str, script: bytes) -> Generator[bytes]:
+    """Use the container's own input and output. OSError after a long silence."""
+    path = f"/containers/{container}/attach?stream=1&stdin=1&stdout=1"
+    connection, buffered = open_hijacked_stream(engine, path, {})
+    with connection:
+        connection.settimeout(NUMBERS.firewall_answer_s)
+        connection.sendall(script)
+        for _, data in iter_frames(chain([buffered], iter(lambda: connection.recv(CHUNK_BYTES), b""))):
+            yield data
+
+
+def attach_named_pipes(document: NewContainer, folder: Path) -> NewContainer:
+    """Make named pipes in a folder, and return the document of a shell that uses them.
+
+    Podman closes the input of a container for good when the first caller leaves.
+    """
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    for pipe in (folder / name for name in PIPES):
+        pipe.unlink(missing_ok=True)
+        os.mkfifo(pipe)
+        pipe.chmod(0o666)  # the shell is another user; only the site can enter the folder
+    mounts: list[NewMount] = [
+        {"Type": "bind", "Source": str(folder / name), "Target": f"/tmp/{name}"} for name in PIPES
+    ]
+    host = document["HostConfig"] | {"Mounts": mounts, "SecurityOpt": [NO_NEW, "label=disable"]}
+    return document | {"Cmd": ["sh", "-c", "exec sh <>/tmp/asked 1<>/tmp/said"], "HostConfig": host}
+
+
+def send_through_pipes(folder: Path, script: bytes) -> Generator[bytes]:
+    """Use the pipes of `attach_named_pipes`. It ends after a long silence."""
+    with ExitStack() as stack:
+        request_pipe, response_pipe = (
+            stack.enter_context(FileIO(os.open(folder / name, os.O_RDWR | os.O_NONBLOCK), "r+"))
+            for name in PIPES
+        )
+        poll = select.poll()
+        poll.register(response_pipe, select.POLLIN)
+        poll.register(request_pipe, select.POLLOUT)
+        while ready := dict(poll.poll(1000 * NUMBERS.firewall_answer_s)):
+            if request_pipe.fileno() in ready and not (script := script[request_pipe.write(script) or 0 :]):
+                poll.unregister(request_pipe)
+            if response_pipe.fileno() in ready:
+                yield response_pipe.read(CHUNK_BYTES) or b""

@@ -1,4 +1,4 @@
-"""Builds the reserved image `dms.local/base:1` from the machine's own programs, so that it needs no registry.
+"""Builds the base image and the site's helper images from this machine's programs, without a registry.
 
 The image offers `sh`, the usual small tools, `wget -q -O - URL` and `httpd -f -p PORT -h FOLDER`. On a machine with
 busybox it holds only busybox. Otherwise it holds the machine's shell, tools and Python with their shared libraries, and
@@ -8,12 +8,16 @@ crashes on `wget -T`.
 The site's own helpers run in `dms.local/files`, which never has busybox, so they work alike on every machine.
 """
 
+import os
 import platform
+import shutil
 import sys
 import sysconfig
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
+from typing import Final
 
 from docker import APIClient
 from docker.errors import APIError, DockerException, ImageNotFound
@@ -21,7 +25,13 @@ from docker.errors import APIError, DockerException, ImageNotFound
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.file_locks import hold_file_lock
 from deployments.rules.images import FETCH, OWN
-from workers.images.base_files import BaseImageLayer, build_busybox_layer, build_host_tools_layer
+from workers.docker.engine import Engine
+from workers.images.base_files import (
+    BaseImageLayer,
+    build_busybox_layer,
+    build_host_tools_layer,
+    list_shared_libraries,
+)
 from workers.images.engine_requests import parse_engine_event
 from workers.volumes.fetch.image import add_fetch_command
 
@@ -33,6 +43,9 @@ WITH_PYTHON = f"dms.local/files:{sysconfig.get_python_version()}"
 CONTENT_LABEL = "dms.content"
 MACHINES = {"x86_64": "amd64", "amd64": "amd64", "aarch64": "arm64", "arm64": "arm64"}
 PATH = "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin"
+
+# Programs for administrators are not on an ordinary user's PATH.
+SBIN_FOLDERS: Final = ("/usr/local/sbin", "/usr/sbin", "/sbin")
 
 
 def ensure_base_image(client: APIClient, *, timeout_s: float, reference: str = REFERENCE) -> str:
@@ -118,3 +131,51 @@ def _build_layer(reference: str) -> BaseImageLayer:
     if layer is None:
         raise DockerException(f"{reference} cannot be built: there is no `sh` on the PATH of this site")
     return add_fetch_command(layer) if reference == FETCH else layer
+
+
+def find_host_program(name: str) -> Path | None:
+    """Return the file of a program of this machine; None if it is not installed."""
+    path = shutil.which(name, path=os.pathsep.join([os.environ.get("PATH", os.defpath), *SBIN_FOLDERS]))
+    return Path(path).resolve() if path else None
+
+
+@dataclass(frozen=True)
+class ProgramImage:
+    """An image with programs in /bin, and their libraries. `needed` names the Debian package of each program.
+
+    The image has the `optional` programs if the machine has them. An engine keeps an image that it has, so another
+    list of programs needs another tag in `reference`.
+    """
+
+    reference: str
+    needed: Mapping[str, str]
+    optional: tuple[str, ...] = ()
+
+    def list_missing_packages(self) -> list[str]:
+        """Return the packages that the machine lacks for this image."""
+        return sorted({package for name, package in self.needed.items() if find_host_program(name) is None})
+
+    def build_layer(self) -> BaseImageLayer:
+        """Return the files of the image."""
+        programs = {
+            name: file for name in (*self.needed, *self.optional) if (file := find_host_program(name))
+        }
+        layer = BaseImageLayer()
+        layer.copy_programs(programs)
+        layer.copy_libraries(list_shared_libraries(programs.values()))
+        return layer
+
+    def ensure(self, engine: Engine, lock: Path) -> None:
+        """Give the engine the image with today's programs. DockerException says why that is impossible."""
+        with hold_file_lock(lock):
+            require_same_platform(engine.client(), self.reference)
+            import_layer_as_image(
+                engine.client(), self.reference, self.build_layer(), timeout_s=NUMBERS.docker_timeout_s
+            )
+
+    def run_with_image[Result](self, engine: Engine, lock: Path, work: Callable[[], Result]) -> Result:
+        """Do something that creates a container of the image, and build the image if it is missing."""
+        with suppress(ImageNotFound):
+            return work()
+        self.ensure(engine, lock)
+        return work()

@@ -24,7 +24,7 @@ from workers.docker.engine import Engine
 from workers.docker.rules.documents import Image
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import ExecutionRequest
-from workers.images import marks, records
+from workers.images import access, records
 from workers.images.access import (
     EVERYBODY,
     OWN_SITE,
@@ -209,7 +209,7 @@ def _pull_and_record(engine: Engine, request: ExecutionRequest, private: ImageAc
     if "@" in image and TAGS not in engine.traits.limitations:
         _fetch_manifest_digest(engine, image, login, request.cancelled, NUMBERS.docker_timeout_s)
     before, began = records.list_engine_images(engine), time.time()
-    with marks.mark_during_pull(engine, image, before) as renew_mark:
+    with access.mark_during_pull(engine, image, before) as renew_mark:
 
         def report_progress(text: str) -> None:
             renew_mark()
@@ -240,7 +240,7 @@ def _pull_and_record(engine: Engine, request: ExecutionRequest, private: ImageAc
             private.grant(image_id, EVERYBODY if _is_open_to_guests(image) else OWN_SITE)
         # A pull does not take an image away from the others if the machine's owner has put it there.
         elif earlier is None or denied not in (None, ImageDenial.NOT_OFFERED):
-            marks.mark_private(engine, image_id)
+            access.mark_private(engine, image_id)
             private.grant(image_id, request.owner_did)
     records.record_pull(private.get_folder(image_id), document, earlier, request, (began, ended))
     return document

@@ -18,7 +18,7 @@ from workers.docker.engine import Engine, describe_api_error
 from workers.docker.rules.documents import Image, ListedContainer
 from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.executors.order import ExecutionRequest
-from workers.images import marks, records
+from workers.images import access, records
 from workers.images.access import ImageAccessStore
 from workers.images.base import REPOSITORY
 from workers.images.checks import ensure_image_ready
@@ -108,7 +108,7 @@ class ImageInventory:
                         Cause.CONFINEMENT, describe_api_error(error), transient=True
                     ) from error
             self._private.forget(image_id)
-            marks.remove_mark(self._engine, image_id)
+            access.remove_mark(self._engine, image_id)
 
     def pull(self, request: ExecutionRequest) -> None:
         """Pull the image of a request. ExecutorError with a named cause says why that fails."""
@@ -171,7 +171,7 @@ class ImageInventory:
         self._private.prune_except(
             {str(document["Id"]) for document in records.list_engine_images(self._engine)}, before=settled
         )
-        marks.remove_unused_marks(self._engine)
+        access.remove_unused_marks(self._engine)
 
     def _disown_manual_pulls(self, documents: Sequence[Image]) -> None:
         """Forget that this site has pulled an image if somebody has pulled or loaded it by hand, too.

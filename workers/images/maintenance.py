@@ -44,7 +44,7 @@ from node.machines.services import onboarding
 from node.machines.services.hardware import record_node_event, require_machine_usage
 from node.machines.services.ledger import find_free_capacity, ledger
 from node.models import Image, Node
-from node.statements.resources import BuildCachesDeleted, ImageDeleted
+from node.statements import BuildCachesDeleted, ImageDeleted
 from node.wake import format_node_queue
 from node.workers.rules import is_on_worker_node
 from workers.caches.maintenance import maintain_caches

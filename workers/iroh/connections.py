@@ -1,20 +1,25 @@
-"""The connections of the endpoint: it dials the known sites, accepts anybody, and limits unknown keys."""
+"""The endpoint's connections: dials known sites, limits unknown keys, and joins streams to local sockets."""
 
 import asyncio
 import logging
+import random
+import socket
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import islice
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from capabilities.config.numbers import NUMBERS
 from node.peers.rules.endpoint import ConnectionStatus, EndpointAddress
-from workers.iroh.control import UNKNOWN_SENDER, format_known_sender
+from workers.iroh.control import SENDER_HEADER, UNKNOWN_SENDER, WEB_SOCKETS, format_known_sender
 
 if TYPE_CHECKING:
     from workers.iroh.binding import Connection, Endpoint, Handshake, Stream
+
 
 logger = logging.getLogger(__name__)
 # These pauses bound the processor time that strangers can take from the worker.
@@ -30,6 +35,10 @@ PROVEN_S: Final = 5.0
 SILENT_ROUND_TRIPS: Final = 2.5
 SILENT_MARGIN_S: Final = 0.05
 NO_ANSWER: Final = "its machine does not answer"
+PIECE_BYTES: Final = 256 * 1024
+REQUEST_LINE_MAX_BYTES: Final = 4096
+# After one side has stopped reading, its last bytes get so long to arrive.
+LAST_BYTES_S: Final = 10.0
 
 
 class UnconfirmedRequestError(ConnectionError):
@@ -280,3 +289,76 @@ class ConnectionManager:
         for entry in dialled:
             if entry is not newest_by_key[entry.connection.key] and not entry.stream_count:
                 entry.connection.close()
+
+
+async def forward_to_web_process(folder: Path, stream: Stream, sender: str) -> None:
+    """Pass the HTTP request on a stream to a web process whose socket is in `folder`, and name its sender."""
+    with await _connect_to_web_process(folder) as web:
+        async with asyncio.timeout(NUMBERS.stream_open_timeout_s):
+            if await stream.read(len(READY)) != READY:
+                return
+            await stream.write(READY)
+            request_line, rest = await _read_request_line(stream)
+        # If the sender writes this header too, the web process sees two and treats the key as unknown.
+        head = b"%b\n%b: %b\r\n%b" % (request_line, SENDER_HEADER, sender.encode(), rest)
+        await asyncio.get_running_loop().sock_sendall(web, head)
+        await splice_stream(stream, web)
+
+
+async def _read_request_line(stream: Stream) -> tuple[bytes, bytes]:
+    """Return the first line without its line feed, and the bytes that were read after it."""
+    received = b""
+    while b"\n" not in received:
+        data = await stream.read(REQUEST_LINE_MAX_BYTES)
+        if not data or len(received) > REQUEST_LINE_MAX_BYTES:
+            raise ConnectionError("the stream has no request line")
+        received += data
+    request_line, _, rest = received.partition(b"\n")
+    if not request_line.endswith(b" HTTP/1.1\r"):
+        raise ConnectionError("the stream does not begin with an HTTP request")
+    return request_line, rest
+
+
+async def _connect_to_web_process(folder: Path) -> socket.socket:
+    paths = list(folder.glob(WEB_SOCKETS))
+    for path in random.sample(paths, len(paths)):
+        web = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        web.setblocking(False)
+        try:
+            web.connect(str(path))  # a Unix socket connects or fails at once
+        except OSError as error:
+            web.close()
+            if isinstance(error, ConnectionRefusedError):
+                path.unlink(missing_ok=True)  # its process was killed
+        else:
+            return web
+    raise ConnectionError("no web process runs")
+
+
+async def splice_stream(stream: Stream, local: socket.socket) -> None:
+    """Copy in both directions until one side has nothing more to send."""
+    loop = asyncio.get_running_loop()
+    copies = [
+        asyncio.create_task(_copy(stream.read, partial(loop.sock_sendall, local))),
+        asyncio.create_task(_copy(partial(loop.sock_recv, local), stream.write)),
+    ]
+    try:
+        await asyncio.wait(copies, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        for copy in copies:
+            copy.cancel()
+        # The caller may only close the socket once the event loop has let go of it.
+        await asyncio.wait(copies)
+
+
+async def _copy(read: Callable[[int], Awaitable[bytes]], write: Callable[[bytes], Awaitable[None]]) -> None:
+    try:
+        while data := await read(PIECE_BYTES):
+            try:
+                await write(data)
+            except OSError:
+                # The receiver may have sent a refusal before it left. The other direction delivers that, and ends.
+                await asyncio.sleep(LAST_BYTES_S)
+                raise
+    except OSError as error:
+        logger.debug("a stream has ended: %r", error)

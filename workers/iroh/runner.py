@@ -1,29 +1,45 @@
-"""Runs the endpoint while the owner consents. It restarts the endpoint after a failure or a change of its settings."""
+"""Runs the endpoint while the owner consents, with the site's settings and keys, and restarts it when needed."""
 
 import asyncio
 import logging
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager, suppress
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Final
 
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from django.db import DatabaseError
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.connections import close_database_connection
+from capabilities.key import custody
 from capabilities.rules.refusal import Refusal
+from node.models import Peer
 from node.peers.rules.endpoint import EndpointAddress, EndpointSettings, EndpointState, EndpointStatus
-from workers.iroh import site
+from node.peers.services import hello
+from node.peers.services.endpoint import is_endpoint_enabled, list_peer_endpoints, load_endpoint_settings
+from node.peers.services.peers import refresh_peer_pages
+from node.wake import NETWORK_QUEUE, enqueue_now
 from workers.iroh.addresses import choose_endpoint_port, list_announced_addresses, select_published_addresses
-from workers.iroh.connections import ConnectionManager
-from workers.iroh.splice import forward_to_web_process
+from workers.iroh.connections import ConnectionManager, forward_to_web_process
 lazy from workers.iroh.binding import Endpoint, Stream
 
 logger = logging.getLogger(__name__)
 # A change is announced with `reload`. This check only catches an announcement that was lost.
 RELOAD_S: Final = 60.0
 CLOSE_S: Final = 2.0
+
+
+@dataclass(frozen=True, slots=True)
+class SiteState:
+    """The settings of the endpoint, and the endpoints of the known sites."""
+
+    settings: EndpointSettings
+    peers: tuple[EndpointAddress, ...] = ()
 
 
 class EndpointRunner:
@@ -33,7 +49,7 @@ class EndpointRunner:
         self._socket_folder, self._port_file = socket_folder, port_file
         # One thread keeps the reads in order, so that an older state never replaces a newer one.
         self._site_thread = ThreadPoolExecutor(1, "iroh-site")
-        self._site_state = site.SiteState(EndpointSettings())
+        self._site_state = SiteState(EndpointSettings())
         self._settings_changed = asyncio.Event()
         self._state, self._problem = EndpointState.OFF, ""
         self._endpoint: Endpoint | None = None
@@ -57,7 +73,7 @@ class EndpointRunner:
     async def reload(self) -> None:
         """Read the settings and the known sites again."""
         try:
-            state = await self._call_site(site.load_site_state)
+            state = await self._call_site(load_site_state)
         except DatabaseError as error:
             logger.warning("the iroh endpoint keeps its settings, because the database fails: %s", error)
             return
@@ -116,7 +132,7 @@ class EndpointRunner:
 
     async def _run_endpoint(self, settings: EndpointSettings) -> None:
         outside_addresses = list_announced_addresses()
-        secret_key = await self._call_site(site.derive_endpoint_key)
+        secret_key = await self._call_site(derive_endpoint_key)
         endpoint = await Endpoint.bind(
             settings, secret_key=secret_key, port=choose_endpoint_port(self._port_file)
         )
@@ -156,13 +172,13 @@ class EndpointRunner:
                 self._schedule_hellos()
             paths = {key: connection.is_direct for key, connection in status.connections.items()}
             if paths != known_paths:
-                self._notify_site(site.refresh_pages)
+                self._notify_site(refresh_pages)
             known_address, known_paths = status.address, paths
             await asyncio.sleep(NUMBERS.iroh_check_s)
             connections.set_known_sites(self._site_state.peers)
 
     def _schedule_hellos(self, key: str | None = None) -> None:
-        self._notify_site(partial(site.schedule_hellos, key))
+        self._notify_site(partial(schedule_hellos, key))
 
     def _notify_site(self, notify: Callable[[], None]) -> None:
         """Run `notify` without waiting for it. It may fail, because hellos are also sent by time."""
@@ -177,3 +193,37 @@ class EndpointRunner:
 
     async def _call_site[Result](self, work: Callable[[], Result]) -> Result:
         return await asyncio.get_running_loop().run_in_executor(self._site_thread, work)
+
+
+def load_site_state() -> SiteState:
+    """Return the stored state. Raise Refusal if DMS_RELAY_URLS is wrong."""
+    try:
+        if not is_endpoint_enabled():
+            return SiteState(EndpointSettings())
+        return SiteState(load_endpoint_settings(), tuple(list_peer_endpoints()))
+    finally:
+        close_database_connection()
+
+
+def derive_endpoint_key() -> bytes:
+    """Return the endpoint's secret key. It follows from the site's key, so it survives a restore or a new leader."""
+    derivation = HKDF(SHA256(), length=32, salt=None, info=b"dmsweb iroh endpoint")
+    return derivation.derive(custody.node_key().seed())
+
+
+def schedule_hellos(key: str | None = None) -> None:
+    """Say hello to the site with this endpoint key, or to all sites. A hello carries the endpoint's address."""
+    peers = Peer.objects.filter(blocked_at=None)
+    try:
+        for pk in (peers.filter(endpoint_key=key) if key else peers).values_list("pk", flat=True):
+            enqueue_now(hello.GREET_BACK, pk, queue=NETWORK_QUEUE)
+    finally:
+        close_database_connection()
+
+
+def refresh_pages() -> None:
+    """Tell open pages that a connection has changed."""
+    try:
+        refresh_peer_pages()
+    finally:
+        close_database_connection()

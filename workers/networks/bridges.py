@@ -30,8 +30,7 @@ from workers.networks.names.duplicate_networks import (
     inspect_network_by_name,
     remove_networks_by_name,
 )
-from workers.networks.names.routes import list_host_networks
-from workers.networks.names.subnets import POOL_VARIABLE, SubnetAllocator, split_subnet
+from workers.networks.names.subnets import POOL_VARIABLE, SubnetAllocator, list_host_networks, split_subnet
 
 TRIES = 5
 # How Docker and Podman say that another network has taken the subnet meanwhile.

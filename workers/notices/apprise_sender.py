@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
-from node.notices.rules.outbound import DeliveryOutcome, DeliveryTarget, OutboundNotice
+from node.notices.rules import DeliveryOutcome, DeliveryTarget, OutboundNotice
 from node.workers.stopping import sleep_unless_stopping
 from workers.notices import program
 

@@ -5,7 +5,7 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from node.models import Channel
-from node.notices.deliveries import deliver_next_notice, list_due_channel_ids, route_new_notices
+from node.notices.channels import deliver_next_notice, list_due_channel_ids, route_new_notices
 from node.notices.services import SWEEP
 from node.wake import NETWORK_QUEUE, enqueue_on_commit
 from workers.notices.senders import send_to_channel

@@ -18,7 +18,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from node.peers.rules.delivery import RefusedThere, Unreachable
 from node.workers.stopping import shut_down_socket_on_stop
-from workers.p2p.rules.framing import (
+from workers.p2p.rules import (
     LENGTH_BYTES,
     PART_BYTES,
     FrameError,

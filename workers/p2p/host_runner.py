@@ -31,7 +31,7 @@ from node.models import NetworkHost
 from node.peers.services import host
 from workers.p2p.control import SOCKET
 from workers.p2p.port import choose_p2p_port
-from workers.p2p.rules.settings import HostSettings, list_announced_addresses, load_host_settings
+from workers.p2p.rules import HostSettings, list_announced_addresses, load_host_settings
 from workers.p2p.site import SiteCalls
 
 logger = logging.getLogger(__name__)

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 lazy from cryptography import x509
 
 from capabilities.config.numbers import NUMBERS
-from node.notices.rules.alarms import CertificateValidity
+from node.notices.rules import CertificateValidity
 
 logger = logging.getLogger(__name__)
 

@@ -16,8 +16,7 @@ from deployments.allocations.rules.usage import GpuPortion
 from node.machines.rules.gpu_state import compute_desktop_bytes
 from node.machines.rules.gpus import Gpu
 from node.machines.rules.hardware import GpuUse
-from workers.probes.gpu import list_gpu_uses
-from workers.probes.gpu_nvidia import GpuProcess, read_gpu_processes
+from workers.probes.gpu import GpuProcess, list_gpu_uses, read_gpu_processes
 
 # A program that has opened a GPU uses more of its memory than this.
 CONTEXT_MIN_BYTES = 64 << 20

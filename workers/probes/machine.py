@@ -1,5 +1,6 @@
 """Measures the hardware of the machine and its use, within the limits of this process's control groups."""
 
+import os
 import platform
 import socket
 import threading
@@ -12,14 +13,19 @@ import psutil
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.full_disk import find_engine_root
+from capabilities.rules.units import parse_binary_size
 from node.machines.rules.hardware import HardwareDocument, HardwareFacts, MachineUsage, UsageDocument
+from node.machines.rules.resources import CpuTraits, normalize_architecture
 from node.outside import Interface
 from node.profile.rules.benchmark import Figure
-from workers.probes import cgroup, cpu, gpu, screen, wsl
+from workers.probes import cgroup, gpu, screen, wsl
 from workers.probes.benchmark import benchmark_machine
 from workers.probes.network import detect_own_address, is_port_busy
 
 CPU_WINDOW_S = 1.0
+
+_MODEL_KEYS = ("model name", "Processor", "cpu model", "Hardware")
+_VENDORS = {"GenuineIntel": "Intel", "AuthenticAMD": "AMD", "0x41": "ARM", "0x61": "Apple"}
 
 
 class MachineProbe:
@@ -41,7 +47,7 @@ class MachineProbe:
         """Return the facts (`HardwareFacts.document()`)."""
         total = psutil.virtual_memory().total
         memory = min(total, cgroup.read_memory_limit_bytes() or total)
-        cores = cpu.count_usable_centicores()
+        cores = count_usable_centicores()
         reading = self._gpus.read(max_age_s=2 * NUMBERS.usage_sample_s)  # that of the last `usage`
         notes = list(reading.card_problems)
         if memory < total:
@@ -59,7 +65,7 @@ class MachineProbe:
             address=detect_own_address(),
             system=f"{platform.system()} {platform.release()}",
             cpu_centicores=cores,
-            cpu=cpu.read_cpu_traits(),
+            cpu=read_cpu_traits(),
             ram_bytes=memory,
             disk_bytes=self._read_disk_usage().total,
             gpus=tuple(use.gpu for use in reading.uses),
@@ -71,7 +77,7 @@ class MachineProbe:
 
     def benchmark(self, budget_s: float) -> dict[str, Figure]:
         """Measure the machine within the time (`node.profile.rules.benchmark.FIGURE_LABELS`)."""
-        return benchmark_machine(self.work, budget_s, max(1, round(cpu.count_usable_centicores() / 100)))
+        return benchmark_machine(self.work, budget_s, max(1, round(count_usable_centicores() / 100)))
 
     def interfaces(self) -> list[Interface]:
         """Return the network interfaces that are up (`node.outside.HardwareProbe.interfaces`)."""
@@ -101,7 +107,7 @@ class MachineProbe:
             size, used = limit, limit - max(0, free_bytes)
         return MachineUsage(
             cpu_percent=self._measure_cpu_percent(),
-            cpu_centicores=cpu.count_usable_centicores(),
+            cpu_centicores=count_usable_centicores(),
             ram_bytes=size,
             ram_used_bytes=used,
             disk_bytes=disk.total,
@@ -145,3 +151,54 @@ def _sum_busy_time(times: Any) -> float:
     # The times of guests are already included in `user` and `nice`.
     guests = getattr(times, "guest", 0.0) + getattr(times, "guest_nice", 0.0)
     return float(sum(times) - idle - guests)
+
+
+def count_usable_centicores() -> int:
+    """Return the cores that this process may use, in centicores: those of its CPU affinity, or its quota if lower."""
+    online = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else psutil.cpu_count() or 1
+    limit = cgroup.read_cpu_limit_centicores()
+    return min(online * 100, limit) if limit else online * 100
+
+
+def read_cpu_traits(
+    cpuinfo: Path = Path("/proc/cpuinfo"), devices: Path = Path("/sys/devices/system/cpu")
+) -> CpuTraits:
+    """Return the properties of the CPU. Unknown ones stay empty."""
+    info = _read_cpuinfo(cpuinfo)
+    model = next((info[key] for key in _MODEL_KEYS if info.get(key)), platform.processor())
+    vendor = info.get("vendor_id") or info.get("CPU implementer", "")
+    return CpuTraits(
+        architectures=frozenset({normalize_architecture(platform.machine())}),
+        vendors=frozenset({_VENDORS.get(vendor, vendor)}) if vendor else frozenset(),
+        models=frozenset({model}) if model else frozenset(),
+        clock_hz=_read_clock_hz(info),
+        threads=psutil.cpu_count(logical=True) or 0,
+        cache_bytes=_read_cache_bytes(info, devices),
+    )
+
+
+def _read_cpuinfo(path: Path) -> dict[str, str]:
+    """Return the entries of the first processor."""
+    try:
+        first = path.read_text().split("\n\n", 1)[0]
+    except OSError:
+        return {}
+    pairs = (line.partition(":") for line in first.splitlines())
+    return {key.strip(): value.strip() for key, _, value in pairs if value.strip()}
+
+
+def _read_clock_hz(info: dict[str, str]) -> int:
+    try:
+        frequency = psutil.cpu_freq()
+    except OSError, NotImplementedError, RuntimeError:  # psutil on machines without cpufreq
+        frequency = None
+    if frequency is not None and (frequency.max or frequency.current):
+        return round((frequency.max or frequency.current) * 1_000_000)
+    megahertz = info.get("cpu MHz", "")
+    return round(float(megahertz) * 1_000_000) if megahertz else 0
+
+
+def _read_cache_bytes(info: dict[str, str], devices: Path) -> int:
+    """Return the size of the first core's largest cache."""
+    sizes = [file.read_text() for file in devices.glob("cpu0/cache/index*/size")]
+    return max(parse_binary_size(size) or 0 for size in sizes or [info.get("cache size", "")])

@@ -22,7 +22,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.bids.rules.sampling import EVERYBODY, BidTally, Wave, plan_next_wave, start_tally
 from deployments.bids.services import rounds, sampling
 from deployments.bids.services.predecessors import list_sites_with_predecessors
-from deployments.bids.services.waiting import BID_LATE, BID_OFFLINE, wait_for_responses
+from deployments.bids.services.rounds import BID_LATE, BID_OFFLINE, wait_for_responses
 from deployments.models import BidRequest
 from deployments.placement.choice import has_sufficient_bids
 from node.logger.rules.context import wrap_with_current_context

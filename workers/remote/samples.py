@@ -10,7 +10,7 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.allocations.services.samples import is_first_in_step, store_allocation_samples
+from deployments.allocations.services.usage import is_first_in_step, store_allocation_samples
 from deployments.models import Allocation, AllocationSample, Part
 from deployments.rules.paths import build_allocation_path
 from node.models import Peer

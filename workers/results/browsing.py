@@ -15,8 +15,7 @@ from deployments.formats.archives import coalesce_chunks
 from deployments.formats.entries import FILE, FOLDER, LINK, NS, BundleEntry, parse_mtime_ns
 from deployments.machines.selectors import is_machine_offline
 from deployments.models import Allocation
-from deployments.results.job_folder import JobFolderReader
-from deployments.results.reader import ResultsReader
+from deployments.results.reader import JobFolderReader, ResultsReader
 from deployments.rules.states import ALLOCATION_TERMINAL
 from deployments.worker_interfaces import ExecCommand, Terminal
 from node.pages.rules.formats import format_time_span

@@ -1,14 +1,17 @@
 """Builds the bundle of one version of results, whether its files come from a container, a scan or an archive."""
 
+import io
 import json
 import os
 import posixpath
+import tarfile
 import tempfile
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import Final, Self
 
+from deployments.formats.archives import FILES, TarEntry, iter_archive_entries
 from deployments.formats.bundle import Bundle, compute_chunk_digest, split_into_chunks
 from deployments.formats.entries import (
     FILE,
@@ -17,8 +20,11 @@ from deployments.formats.entries import (
     ROOT,
     SMALL_BYTES,
     BundleEntry,
+    InvalidBundleError,
     decode_file_name,
     describe_link_escape,
+    is_target,
+    quote_file_name,
 )
 from deployments.formats.shared_chunks import EntryWithContent, pack_small_files
 from deployments.results.rules.descriptions import ORIGINALS_FILE, PATHS_FILE, FolderChanges
@@ -29,6 +35,10 @@ from workers.volumes.bundle_builder import store_folder_bundle
 
 # Every virtual environment of Python has this file at its top.
 ENVIRONMENT_MARKER: Final = b"/pyvenv.cfg"
+
+
+# Files stay readable even if the job has removed its own permission.
+MODE_FLOORS: Final = {FILE: 0o400, FOLDER: 0o500, LINK: 0}
 
 
 class ResultsBuilder:
@@ -247,3 +257,50 @@ class ResultsBuilder:
     def measure_files(self) -> int:
         """Return the size of the job's files."""
         return sum(entry.size for path, entry in self.entries.items() if path[:1].isdigit())
+
+
+def import_archive(
+    builder: ResultsBuilder,
+    archive: io.BufferedReader,
+    locate: Callable[[bytes], bytes],
+    admit: Callable[[bytes, int], bool] = lambda path, size: True,
+    earlier_files: Callable[[bytes], BundleEntry | None] = lambda name: None,
+) -> list[str]:
+    """Add the files, folders and links of an archive. Return why entries could not be stored.
+
+    `locate` returns the path in the bundle for a name, empty to leave it out. `admit` is asked before each entry is
+    read, with its path and size. `earlier_files` finds the first name of a hard link in another position.
+    Raise InvalidArchiveError.
+    """
+    problems = []
+    # By their names, also the unchanged uploads: a hard link has only the name of its content.
+    files: dict[bytes, BundleEntry] = {}
+    for item, content in iter_archive_entries(archive):
+        path = locate(item.name.removesuffix(b"/"))
+        if not path or builder.is_skipped(path) or (kind := _classify_entry(item)) is None:
+            continue
+        entry = item.to_bundle_entry(path, kind)
+        if item.kind == tarfile.LNKTYPE:
+            if (first := files.get(item.to) or earlier_files(item.to)) is None:
+                name, first_name = quote_file_name(item.name), quote_file_name(item.to)
+                problems.append(f"{name} is another name of {first_name}, which is missing")
+                continue
+            entry = replace(first, path=path)
+        if not admit(path, entry.size) or (kind == LINK and not is_target(entry.to)):
+            continue
+        if item.kind in FILES:
+            entry = files[item.name] = replace(entry, chunks=builder.store_content(content, entry.size))
+        if MODE_FLOORS[kind] & ~entry.mode:
+            entry = replace(entry, mode=entry.mode | MODE_FLOORS[kind])
+        try:
+            builder.add_entry(entry)
+        except InvalidBundleError:
+            problems.append(f"{quote_file_name(item.name)} has a name that cannot be stored")
+    return problems
+
+
+def _classify_entry(item: TarEntry) -> str | None:
+    """Return the type of a bundle's entry; None for a device, a pipe or a socket, which have no content."""
+    if item.kind in FILES or item.kind == tarfile.LNKTYPE:
+        return FILE
+    return {tarfile.DIRTYPE: FOLDER, tarfile.SYMTYPE: LINK}.get(item.kind)

@@ -29,8 +29,7 @@ from node.storage.rules import DEPLOYMENTS
 from node.storage.selectors import is_storage_in_use, list_stored_files
 from node.storage.services import drop_stored_files
 from workers.logs.storage import PREFIX, RESULTS_ARCHIVE, get_allocation_log_folder, get_logs_root
-from workers.results.archive_import import import_archive
-from workers.results.builder import ResultsBuilder
+from workers.results.builder import ResultsBuilder, import_archive
 from workers.results.store import ResultsStore
 from workers.storage import attempts
 

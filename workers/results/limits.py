@@ -14,7 +14,7 @@ from deployments.results.copies import NO_SPACE
 from deployments.volumes.selectors import load_disk_quota
 from node.machines.rules.quantities import format_byte_size
 from node.selectors import find_onboarded_resources
-from workers.volumes.disk_pools import measure_real_disk
+from workers.volumes.limits import measure_real_disk
 
 
 @dataclass(frozen=True, slots=True)

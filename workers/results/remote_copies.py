@@ -33,9 +33,9 @@ from deployments.uploads.messages import SnapshotResponse
 from deployments.volumes.disk_limits import list_quota_limits
 from node.workers.stopping import sleep_unless_stopping
 from workers.results.chained import require_complete_version
+from workers.results.remote import ResultsTransfer
 from workers.results.snapshots import SiteSnapshots
 from workers.results.store import ResultsStore, delete_versions
-from workers.results.transfer import ResultsTransfer
 from workers.uploads.fetcher import FINAL_STATUSES
 
 logger = logging.getLogger(__name__)

@@ -1,9 +1,10 @@
-"""Frees the disk of versions that are no longer needed. `deployments.results.retention` says which."""
+"""Frees the disk of results that are no longer needed, here and on the node or site that ran the job."""
 
+import logging
 import time
 from collections import defaultdict
 from collections.abc import Collection, Iterable
-from datetime import datetime
+from datetime import datetime, timedelta
 from itertools import batched
 from pathlib import Path
 from typing import Final
@@ -11,22 +12,33 @@ from typing import Final
 from django.db.models import F, Q, QuerySet, Sum
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
 from deployments.caches.selectors import has_cache
 from deployments.chains.selectors import list_open_waits
 from deployments.models import Allocation, AllocationAttempt, Array, MetricsSummary, ResultsVersion
+from deployments.models.allocation import END_KNOWN_AT
+from deployments.remote.services.routing import route_to_destination
 from deployments.results.checkpoints import iter_saved_results
+from deployments.results.release import (
+    FREE_RESULTS_TASK,
+    build_release_path,
+    require_results_destination,
+)
 from deployments.results.retention import (
     build_handed_over_filter,
     build_starting_point_filter,
+    list_instances_with_results_elsewhere,
     list_unfetched_versions,
     list_versions_of_ended_work,
 )
 from deployments.results.versions import list_job_versions
 from deployments.rules.failures import CRASHES, Cause
 from deployments.rules.states import SHELL_OF
+from deployments.uploads.messages import ReleaseRequest
+from node.models import Peer
 from node.selectors import local_node
-from node.volumes.caches import list_caches
-from node.wake import enqueue_on_commit, format_node_queue
+from node.volumes.services import list_caches
+from node.wake import enqueue_now, enqueue_on_commit, format_node_queue
 from node.workers.rules import is_on_worker_node
 from workers.caches.results import ResultsCache
 from workers.logs.retention import RetainedOutput, select_outputs_to_remove
@@ -38,6 +50,9 @@ RESTARTED_KEPT: Final = 3
 BATCH_SIZE: Final = 500
 DISCARD_RESULTS_TASK: Final = "workers.tasks.removal.discard_results"
 Bundles = dict[Path, set[str]]
+
+logger = logging.getLogger(__name__)
+OVERDUE_MAX: Final = 100
 
 
 def drop_superseded_versions(allocation: Allocation, before: float) -> None:
@@ -199,3 +214,52 @@ def discard_bundles(bundles: Bundles, rescue: Rescue | None = None) -> None:
         if present := list(filter(store.is_complete, digests)):
             # A chunk that was used since may belong to an upload that is not complete yet.
             store.discard_unused(present, max(map(store.read_transient_time, present)) or time.time(), rescue)
+
+
+def release_collected_results(allocation_id: str) -> None:
+    """Release the versions of an instance that have come from elsewhere. The sweep repeats this after a failure."""
+    rows = _list_unreleased_versions().filter(allocation=allocation_id)
+    if not (versions := list(filter(_is_safe_here, rows.select_related("allocation__node")))):
+        return
+    allocation = versions[0].allocation
+    if allocation.node.site:
+        request = ReleaseRequest(bundles=[version.digest for version in versions]).wire()
+        try:
+            to, path = require_results_destination(allocation), build_release_path(allocation.deployment_id)
+            route_to_destination(to, path, request, timeout_s=NUMBERS.files_answer_s)
+        except Refusal as refusal:
+            logger.info("releasing the results of %s: %s", allocation_id, refusal.detail)
+            if refusal.code != "not_found":
+                return
+    ResultsVersion.objects.filter(pk__in=[version.pk for version in versions]).update(is_collected=True)
+    if not allocation.node.site:
+        enqueue_now(FREE_RESULTS_TASK, queue=format_node_queue(allocation.node_id))
+
+
+def _list_unreleased_versions() -> QuerySet[ResultsVersion]:
+    versions = ResultsVersion.objects.filter(is_final=True, is_collected=False).exclude(digest="")
+    return versions.exclude(allocation__node=local_node())
+
+
+def _is_safe_here(version: ResultsVersion) -> bool:
+    """Return whether the site has a version. With a storage, this disk is only a cache, and another host may lead."""
+    store = ResultsStore.for_job(version.allocation)
+    if stored := store.site_storage:
+        return stored.has_bundle_row(version.digest)
+    return store.is_complete(version.digest)
+
+
+def list_overdue_instances(now: datetime) -> list[str]:
+    """Return some instances whose results nobody waits for any more, or whose release has failed.
+
+    They are drawn by lot, so that those of a machine that never answers do not keep the others back.
+    """
+    late = list_instances_with_results_elsewhere().alias(known_end=END_KNOWN_AT)
+    late = late.filter(known_end__lte=now - timedelta(seconds=NUMBERS.results_late_s))
+    offline = [peer.did for peer in Peer.objects.all() if peer.state == "unreachable"]
+    instances = Allocation.objects.filter(
+        Q(pk__in=late.values("pk")) | Q(pk__in=_list_unreleased_versions().values("allocation"))
+    )
+    return list(
+        instances.exclude(node__site__in=offline).order_by("?").values_list("pk", flat=True)[:OVERDUE_MAX]
+    )

@@ -1,4 +1,4 @@
-"""Stores the results of an attempt when it ends, also after a failure."""
+"""Stores the results of an attempt when it ends, including files that a script wrote outside its project."""
 
 import logging
 import os
@@ -14,23 +14,25 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.full_disk import find_disk_full_refusal, measure_free_bytes
 from capabilities.rules.refusal import Refusal
 from deployments.formats.archives import BUFFER_BYTES, InvalidArchiveError, open_chunk_stream
-from deployments.formats.entries import ROOT, BundleEntry
+from deployments.formats.entries import FILE, ROOT, BundleEntry
+from deployments.formats.selection.credentials import (
+    has_credential_content,
+    needs_content_check,
+)
 from deployments.models import Allocation
 from deployments.results.rules.descriptions import AttemptResults, Omission, OmissionKind
 from deployments.results.versions import record_results
 from node.machines.rules.quantities import format_byte_size
 from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
 from workers.executors.base import AbsentPathError, Cause, ExecutionState, Executor, ExecutorError, Streams
-from workers.results.archive_import import import_archive
-from workers.results.builder import ResultsBuilder
-from workers.results.changes import ChangeFilter
+from workers.results.builder import ResultsBuilder, import_archive
+from workers.results.changes import ChangeFilter, list_excluded_paths
 from workers.results.held_executions import measure_held_execution
 from workers.results.limits import ResultsLimit
 from workers.results.restoring import build_change_filter
 from workers.results.retention import drop_superseded_versions
 from workers.results.snapshot_folders import get_snapshot_folder
 from workers.results.store import ResultsStore
-from workers.results.stray_results import collect_stray_results
 from workers.secrets.paths import list_secret_paths
 
 logger = logging.getLogger(__name__)
@@ -349,3 +351,51 @@ class ResultsCollector:
                 self._limit_reason = DISK_FULL
                 return False
         return True
+
+
+def collect_stray_results(
+    allocation: Allocation, executor: Streams, collector: ResultsCollector, builder: ResultsBuilder
+) -> list[str]:
+    """Add the stray files, and return their places. What is missing of them never makes the results incomplete."""
+    spec, position, omitted = allocation.parsed_spec, len(collector.places), len(collector.omissions)
+    if allocation.workload.python is None or allocation.status != Allocation.Status.RUNNING:
+        return []
+    given = [*filter(None, collector.places), *list_excluded_paths(allocation), *list_secret_paths(spec)]
+    try:
+        stray = executor.find_stray_paths(allocation.execution_id, given)
+    except ExecutorError as error:
+        logger.warning("looking for the stray files of %s: %s", allocation.pk, error.detail)
+        return []
+    for place in stray.places:
+        number = len(collector.places)
+        builder.withhold(number, place, stray.withheld)
+        collector.add(executor, allocation.execution_id, place)
+        if not _drop_credentials(builder, number, place):
+            builder.remove_position(number)
+            collector.places.pop()
+    if stray.has_more:
+        collector.omissions.append(
+            Omission(f"only {len(stray.places)} of its paths outside the project are kept")
+        )
+    collector.omissions[omitted:] = [
+        replace(omission, kind=OmissionKind.SKIPPED) for omission in collector.omissions[omitted:]
+    ]
+    return collector.places[position:]
+
+
+def _drop_credentials(builder: ResultsBuilder, position: int, place: str) -> bool:
+    """Remove the files of a position whose content is a credential. Return whether it has others."""
+    top, has_files = b"%d" % position, False
+    for path, entry in list(builder.entries.items()):
+        if entry.type == FILE and path.partition(b"/")[0] == top:
+            if _is_credential(builder, place + os.fsdecode(path.removeprefix(top)), entry):
+                del builder.entries[path]
+            else:
+                has_files = True
+    return has_files
+
+
+def _is_credential(builder: ResultsBuilder, path: str, entry: BundleEntry) -> bool:
+    return needs_content_check(path, entry.size) and has_credential_content(
+        path, next(builder.read_content(entry), b"")
+    )

@@ -15,12 +15,12 @@ from django.db.models import QuerySet
 from deployments.formats.bundle import FILES_VOLUME
 from deployments.models import Allocation
 from deployments.results.versions import measure_newest_version
-from deployments.rules.free_disk import DiskUse, find_emptiest_pool
+from deployments.rules.limits import DiskUse, find_emptiest_pool
 from deployments.volumes.disk_limits import DiskLimit
 from node.models import Node, Volume
 from workers.uploads.removal import remove_folder
 from workers.uploads.store import BundleStore, list_store_folders
-from workers.volumes.disk_pools import measure_disk_pools, measure_real_disk
+from workers.volumes.limits import measure_disk_pools, measure_real_disk
 from workers.volumes.services import VOLUME_METER
 
 SNAPSHOTS: Final = "snapshots"

@@ -30,7 +30,7 @@ from node.machines.services.hardware import record_usage_sample, require_machine
 from node.machines.services.ledger import find_onboarding
 from node.models import Node
 from node.selectors import read_row_resources
-from node.statements.resources import GpuRecovered
+from node.statements import GpuRecovered
 from workers.docker.nvidia import list_device_ids
 from workers.docker.self_test import TrialError, find_gpu_problem
 from workers.executors.base import ExecutorError

@@ -5,7 +5,7 @@ from datetime import datetime
 
 from deployments.allocations.services.kept_containers import list_kept_containers
 from deployments.models import Allocation
-from node.machines.services.kept_containers import delete_kept_container_rows
+from node.machines.services.disk_usage import delete_kept_container_rows
 from node.models import KeptContainer, Node
 from workers.executors.base import ExecutionState, Executor, Runtime
 

@@ -24,7 +24,7 @@ from deployments.rules.progress import NO_PROGRESS
 from node.selectors import get_local_node_ids
 from workers.executors.base import ExecutorError
 from workers.executors.registry import get_executors
-from workers.firewall.egress import apply_deployment_egress
+from workers.firewall.watch import apply_deployment_egress
 from workers.networks import membership_sync
 from workers.runner.action import RunningAction
 from workers.runner.request import get_allocation_executor

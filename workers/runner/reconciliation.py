@@ -14,23 +14,26 @@ from datetime import datetime
 from django.utils import timezone
 
 from deployments.allocations.services.assignments import list_instances_to_kill
-from deployments.allocations.services.idle import check_idle_gpus
 from deployments.allocations.services.kept_containers import (
     list_kept_containers,
     map_kept_containers,
 )
 from deployments.allocations.services.lifecycle import select_allocation_relations
-from deployments.engine.freed_resources import complete_drain_if_empty, handle_freed_resources
-from deployments.engine.sweeps import list_advanceable_deployments
+from deployments.allocations.services.usage import check_idle_gpus
+from deployments.engine.advance import (
+    complete_drain_if_empty,
+    handle_freed_resources,
+    list_advanceable_deployments,
+)
 from deployments.machines.notice import sync_eviction_notices
 from deployments.machines.reconciliation import repair_ledger
 from deployments.models import Allocation, Deployment
 from deployments.monitoring.tracing import trace_deployment
 from deployments.networks.names import list_deployments_with_layout
-from deployments.remote.services.part_responses import release_abandoned_part_claims
+from deployments.remote.services.part_messages import release_abandoned_part_claims
 from deployments.rules import states
 from deployments.services.stop import list_overdue_attempts, stop_overdue_deployments
-from node.hosts.rules.lease import get_own_leader_term
+from node.hosts.rules import get_own_leader_term
 from node.logger.rules.context import bind_log_ids
 from node.machines.rules.gpus import Gpu
 from node.models import Node

@@ -1,12 +1,16 @@
 """Turns the row of an allocation into the request with which an executor starts its attempt."""
 
+import re
+from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from typing import Final
 
 from django.conf import settings
 
-from deployments.allocations.rules.stop_timeout import resolve_stop_timeout_s
+from capabilities.models import Identity
+from deployments.allocations.rules.assignments import resolve_stop_timeout_s
 from deployments.allowances.rights import resolve_container_rights
 from deployments.caches.selectors import has_cache
 from deployments.ensemble.model import NO_EGRESS, AllocationSpec
@@ -20,21 +24,22 @@ from deployments.rules.container_rights import ContainerRights
 from deployments.rules.pins import load_pins
 from deployments.services.timeline import record_node_notice
 from deployments.statements.service_notices import DefaultRightsWithdrawn
-from deployments.versions.selectors import load_version_ensemble
+from deployments.versions.selectors import find_readable_ensemble, load_version_ensemble
 from node.allowances.services import build_allowance_hint, load_allowance_names
-from node.firewall.rules.egress import Egress, Reach
+from node.firewall.rules.policy import Egress, Reach
 from workers.caches.folders import get_cache_folder
 from workers.executors.base import Cause, Executor, ExecutorError
-from workers.executors.order import ExecutionRequest, WorkOrder
+from workers.executors.order import ExecutionRequest, ProxyGrant, WorkOrder
 from workers.executors.registry import get_executors
 from workers.firewall.watch import require_verified_firewall
 from workers.images.maintenance import describe_image_space_problem
 from workers.runner.action import RunningAction
-from workers.runner.proxies import get_proxy_grant
-from workers.volumes.disk_pools import measure_real_disk
 from workers.volumes.folders import get_owner_folder, prepare_volume_mounts
-from workers.volumes.limits import compute_allocation_limits
+from workers.volumes.limits import compute_allocation_limits, measure_real_disk
 from workers.volumes.machine_user import apply_machine_user
+
+# The machine on which another allocation of the deployment has its public ports.
+PEER_HOST: Final = re.compile(r"DMS_\w+_HOST=(.+)")
 
 
 def get_attempt_work_dir(allocation: Allocation) -> Path:
@@ -196,3 +201,29 @@ def _require_allowances(allocation: Allocation, spec: AllocationSpec, allowances
         reasons = list_violations(way=build_allowance_hint(allocation.node, allocation.owner))
         detail = "; ".join(f"{reason.path}: {reason.message}" for reason in reasons)
         raise ExecutorError(Cause.CONFINEMENT, f"{detail}. {reasons[0].hint}")
+
+
+def get_proxy_grant(allocation: Allocation, network_of: str) -> ProxyGrant:
+    """Return the grant of an instance. `network_of` is another deployment whose network it joins, or empty."""
+    workload = allocation.parsed_spec.workload
+    hosts = {link.rpartition(":")[2] for link in workload.links}
+    hosts |= {entry.partition(":")[0] for entry in workload.extra_hosts}
+    hosts |= {match[1] for entry in workload.environment if (match := PEER_HOST.fullmatch(entry))}
+    # An instance that an update has left alone has an earlier version, without the services that were added.
+    deployments = Deployment.objects.filter(pk__in=[allocation.deployment_id, network_of])
+    for version_id in {allocation.version_id, *deployments.values_list("version", flat=True)}:
+        if ensemble := find_readable_ensemble(version_id):
+            for spec in ensemble.allocations.values():
+                hosts.update(_list_hosts(spec))
+    administrators = Identity.objects.filter(user__is_superuser=True, user__is_active=True)
+    return ProxyGrant(
+        credentials=administrators.filter(pk=allocation.owner_id).exists(),
+        direct_hosts=tuple(sorted(filter(None, hosts))),
+    )
+
+
+def _list_hosts(spec: AllocationSpec) -> Iterator[str]:
+    """Yield the names and fixed addresses at which an allocation answers."""
+    yield from (spec.service, spec.dns_name, spec.workload.hostname, *spec.workload.network_aliases)
+    for attachment in spec.workload.attachments:
+        yield from (attachment.address, *attachment.aliases)

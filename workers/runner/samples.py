@@ -1,4 +1,4 @@
-"""Samples the resource usage of this node's allocations every few seconds.
+"""Samples the resource usage of this node's allocations, and gives a GPU back when the machine's owner uses it.
 
 Each executor's samples are stored before the next one is queried, so they are not lost if a later executor hangs.
 """
@@ -10,11 +10,14 @@ from datetime import datetime
 
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from deployments.allocations.rules.usage import GpuPortion, compute_cpu_percent
-from deployments.allocations.services.samples import is_first_in_step, store_allocation_samples
+from deployments.allocations.services.usage import is_first_in_step, store_allocation_samples
 from deployments.ensemble.model import AllocationType
+from deployments.lending.services import reclaim_gpus
 from deployments.models import Allocation, AllocationSample
 from deployments.rules.limits import choose_overusers_to_stop, compute_overuse, describe_overuse_stop
+from node.machines.rules.gpu_state import make_gpu_key
 from node.machines.rules.gpus import Gpu
 from node.machines.rules.quantities import format_byte_size
 from node.machines.services.ledger import record_excess_memory
@@ -25,11 +28,29 @@ from node.volumes.services import sum_charges_by_allocation
 from workers.executors.base import Cause, ExecutionStats, Executor, ExecutorError
 from workers.executors.registry import get_executors
 from workers.probes.gpu_use import GpuSnapshot, take_gpu_snapshot
-from workers.runner.owner_watch import OwnerWatch
 from workers.runner.progress_bars import sample_progress_bars
 
 logger = logging.getLogger(__name__)
 MIN_EXCESS_CHANGE_BYTES = 16 << 20
+
+
+class OwnerWatch:
+    """Remembers since when the owner has used each card of a node."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._used_since: dict[str, datetime] = {}
+
+    def review(self, used: Iterable[Gpu], now: datetime) -> None:
+        """Record which GPUs the owner is using now, and reclaim those that have been in use long enough."""
+        self._used_since = {key: self._used_since.get(key, now) for key in map(make_gpu_key, used)}
+        # Allow a second of sampling jitter, which would otherwise delay the reclaim by a whole interval.
+        threshold_s = NUMBERS.gpu_reclaim_after_s - 1
+        keys_to_reclaim = {
+            key for key, since in self._used_since.items() if (now - since).total_seconds() >= threshold_s
+        }
+        if keys_to_reclaim and (offer := find_onboarded_resources(self._node)):
+            reclaim_gpus(self._node, keys_to_reclaim.intersection(map(make_gpu_key, offer.gpus)), now)
 
 
 @dataclass(frozen=True, slots=True)

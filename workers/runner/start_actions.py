@@ -1,4 +1,11 @@
-"""The actions that prepare and start an instance. A second start of an attempt adopts its execution."""
+"""The actions that prepare and start an instance. A second start of an attempt adopts its execution.
+
+Three problems appear only at the start: a port that another program uses, a missing device, and a missing command that
+a mount or a provisioning script should have supplied.
+
+A failed preparation is recorded as an attempt that did not start. The output of a build begins the first attempt's
+log.
+"""
 
 import logging
 import time
@@ -14,9 +21,11 @@ from capabilities.rules.full_disk import find_disk_full_refusal
 from deployments.allocations.rules.assignments import (
     ExecutionEnd,
     InstanceReport,
+    PreparedReport,
     ReportReceipt,
     StartedReport,
 )
+from deployments.allocations.rules.health import UNKNOWN
 from deployments.allocations.rules.start_faults import (
     StartFault,
     choose_retry_pause_s,
@@ -26,12 +35,18 @@ from deployments.allocations.services.recovery import (
     list_lower_level_executions,
     preview_next_attempt,
 )
+from deployments.ensemble.model import START_FIRST, UpdateSpec
 from deployments.models import Allocation
+from deployments.networks.names import build_replicas_filter
 from deployments.networks.services import describe_link_wait
+from deployments.placement.commit import assign_local_ports
 from deployments.rules.events import EventKind
+from deployments.rules.ports import has_closed_port
 from deployments.rules.progress import Progress, ProgressKind, build_blocked_progress
+from deployments.rules.versions import ONE_WRITER
 from deployments.secrets.services import load_secret_masks
-from deployments.services.timeline import is_on_timeline, record_timeline_event
+from deployments.services.timeline import is_on_timeline, record_node_notice, record_timeline_event
+from deployments.statements.service_notices import PublicPortsClosed
 from deployments.volumes.services import describe_stopping_writer
 from deployments.volumes.statements import WaitsForVolumeFiles, describe_missing_volume
 from deployments.volumes.unnamed import VolumeBusyError, record_unused_volumes
@@ -41,13 +56,13 @@ from workers.executors.base import Cause, EngineFaultError, Execution, Execution
 from workers.executors.order import ExecutionRequest
 from workers.executors.registry import get_executors
 from workers.images.maintenance import run_reclaiming_disk
+from workers.logs.source import AttemptLog, store_attempt_log
 from workers.networks import membership_sync
 from workers.results.restoring import ResultsUnavailableError
-from workers.runner import names, preparation
+from workers.runner import names
 from workers.runner.action import ActionSteps, RunningAction, build_attempt_fields
 from workers.runner.gpu_faults import require_working_gpus
 from workers.runner.health.runner import HEALTH_WAKEUP
-from workers.runner.ports import update_guest_ports
 from workers.runner.request import build_execution_request, get_allocation_executor
 from workers.runner.stop_actions import finish_attempt, schedule_orphan_removal
 from workers.secrets.delivery import SecretsUnavailableError, attach_secrets
@@ -70,7 +85,7 @@ def prepare_instance(action: RunningAction) -> ActionSteps:
     action.allocation = preview_next_attempt(action.allocation)
     if _postpone_if_volume_missing(action):
         return
-    report = yield from _run_handling_errors(action, preparation.prepare_attempt)
+    report = yield from _run_handling_errors(action, prepare_attempt)
     if report:
         yield report
 
@@ -252,3 +267,67 @@ def _retry_or_end_attempt(action: RunningAction, error: ExecutorError) -> Action
         return
     _failed_tries.pop(execution_id, None)
     yield from finish_attempt(action, ExecutionEnd(error.cause, detail))
+
+
+def prepare_attempt(action: RunningAction) -> PreparedReport:
+    """Fetch the files, secrets and image of an upcoming attempt, and check that it can start.
+
+    Idempotent, and touches neither volumes nor ports. Raise ExecutorError on failure, and SecretsUnavailableError if
+    the secrets cannot be fetched yet.
+    """
+    attempt = action.allocation
+    request = build_execution_request(action, make_folders=False)
+    request = attach_input_files(request, attempt)
+    request = attach_secrets(request, attempt)
+    run_reclaiming_disk(attempt.node, partial(get_allocation_executor(attempt).prepare, request))
+    if request.workload.build and AttemptLog(attempt, attempt.attempt).has_output():
+        store_attempt_log(attempt)  # keep the build log even if the attempt never starts
+    if attempt.deployment.running_at is None:
+        return PreparedReport(**build_attempt_fields(attempt))
+    running = attempt.deployment.allocations.filter(node=attempt.node_id, status=Allocation.Status.RUNNING)
+    predecessor = running.filter(name=attempt.name).first()
+    sibling = predecessor
+    if sibling is None and not attempt.parsed_spec.group:
+        # A new replica should open the same ports as the others. Members of a group may have different roles.
+        sibling = running.filter(build_replicas_filter(attempt)).first()
+    overlap_obstacle = ""
+    if predecessor and attempt.name not in attempt.blocked_by:
+        overlap_obstacle = _describe_overlap_obstacle(attempt, predecessor, request)
+    return PreparedReport(
+        **build_attempt_fields(attempt),
+        predecessor_ports=_list_expected_ports(attempt, sibling),
+        blocked_reason=overlap_obstacle,
+    )
+
+
+def _list_expected_ports(attempt: Allocation, sibling: Allocation | None) -> tuple[str, ...]:
+    """Return the ports that a new instance is expected to open: those on which `sibling` listens."""
+    if sibling is None:
+        is_replica = attempt.parsed_spec.copy_of and not attempt.parsed_spec.group
+        return (UNKNOWN,) if is_replica else ()
+    if sibling.executor != attempt.executor:
+        return ()
+    ports = get_allocation_executor(attempt).find_listening_ports(sibling.execution_id)
+    return tuple(sorted(ports or ()))
+
+
+def _describe_overlap_obstacle(
+    attempt: Allocation, predecessor: Allocation, request: ExecutionRequest
+) -> str:
+    """Return a node-local reason why the predecessor must stop first, or an empty string."""
+    order = (attempt.parsed_spec.update or UpdateSpec()).order
+    if order != START_FIRST and any(volume.unnamed for volume in predecessor.parsed_spec.volumes):
+        return ONE_WRITER
+    return get_allocation_executor(attempt).describe_overlap_obstacle(request)
+
+
+def update_guest_ports(instance: Allocation) -> None:
+    """Open or close the public ports of a guest that is about to start, and tell its owner about closed ones."""
+    if not (instance.ports and instance.deployment.site):
+        return
+    ports = assign_local_ports(instance, [port.public for port in instance.bindings])
+    if ports != instance.ports:
+        instance.ports = ports
+        Allocation.objects.filter(pk=instance.pk).update(ports=ports)
+    if has_closed_port(ports):
+        record_node_notice(instance, PublicPortsClosed())

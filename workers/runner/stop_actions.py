@@ -1,39 +1,48 @@
-"""The actions that stop an instance, and that collect one which has ended by itself."""
+"""The actions that stop an instance after its `pre_stop` hooks, and that collect one which has ended by itself.
+
+The ended execution still has both. Whatever follows the end, such as a retry or a move, therefore loses nothing.
+"""
 
 import logging
 import time
 from dataclasses import replace
+from datetime import timedelta
 from typing import Final
 
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.rules.full_disk import find_disk_full_refusal
-from deployments.allocations.rules.assignments import EndedReport, ExecutionEnd
-from deployments.allocations.rules.stop_timeout import resolve_stop_timeout_s
+from deployments.allocations.rules.assignments import EndedReport, ExecutionEnd, resolve_stop_timeout_s
 from deployments.allocations.services.assignments import list_instances_to_kill
+from deployments.ensemble.model import AllocationType
+from deployments.ensemble.workload.hooks import PRE_STOP_MIN_S
 from deployments.lending.pauses import find_eviction_grace_s
 from deployments.models import Allocation
 from deployments.remote.services.jobs import compute_stop_grace_s
 from deployments.results.checkpoints import KEEP_RESULTS
+from deployments.rules.events import FIELD_MAX
+from deployments.rules.progress import build_blocked_progress
 from deployments.rules.states import Desired
 from deployments.secrets.services import load_secret_masks
-from node.machines.services.kept_containers import REMOVE_UNWANTED
+from deployments.services.timeline import record_node_notice
+from deployments.statements.service_notices import PreStopHooksFailed, PreStopHooksNotAllowed
+from node.allowances.services import load_allowance_names
+from node.machines.services.disk_usage import REMOVE_UNWANTED
 from node.storage.rules import StorageKind
 from node.storage.selectors import is_storage_in_use, load_storage_location
 from node.wake import NETWORK_QUEUE, enqueue_now, format_node_queue
 from node.workers.rules import is_on_worker_node
 from node.workers.stopping import raise_if_stopping
 from workers.caches.services import release_cache
-from workers.executors.base import Cause, Execution, ExecutionState, ExecutorError
+from workers.executors.base import Cause, Execution, ExecutionState, ExecutorError, Runtime
 from workers.lending import measure_guest_output
 from workers.logs.source import store_attempt_log
 from workers.results.saving import DiskFullError, store_attempt_results
 from workers.runner import names
-from workers.runner.action import ActionSteps, RunningAction, build_attempt_fields
-from workers.runner.full_disk import DiskWait
+from workers.runner.action import REPEATED_STEPS_S, ActionSteps, RunningAction, build_attempt_fields
 from workers.runner.gpu_faults import examine_gpus_after
-from workers.runner.hooks import run_pre_stop_hooks
 from workers.runner.kept_containers import measure_if_kept, remove_unless_kept
 from workers.runner.progress_bars import store_final_progress_bar
 from workers.runner.request import get_allocation_executor
@@ -46,6 +55,11 @@ KILLED_EXIT_CODE: Final = 137
 GONE: Final = ExecutionEnd(
     Cause.GONE, "its container or sandbox no longer exists, and this machine did not remove it"
 )
+
+# A try reads the results again up to the file that does not fit, so the pause grows with the time that this takes.
+PAUSE_FACTOR: Final = 4
+# By execution id, the monotonic time of the next try.
+_next_try_at: dict[str, float] = {}
 
 
 def stop_instance(action: RunningAction) -> ActionSteps:
@@ -203,3 +217,69 @@ def _needs_site_copy(allocation: Allocation) -> bool:
 def schedule_orphan_removal(allocation: Allocation) -> None:
     """Queue the removal of an execution whose instance the site has abandoned or deleted."""
     enqueue_now(REMOVE_UNWANTED, queue=format_node_queue(allocation.node_id))
+
+
+def run_pre_stop_hooks(action: RunningAction, executor: Runtime, grace_s: float) -> None:
+    """Run a running instance's hooks, and record a failure on the timeline.
+
+    The hooks share the grace period, but get at least `PRE_STOP_MIN_S`. They are cancelled when the lease ends.
+    """
+    allocation = action.allocation
+    spec = allocation.parsed_spec
+    hooks = spec.workload.hooks_before_stop if spec.abilities.runs_hooks else []
+    if not hooks or allocation.status != Allocation.Status.RUNNING:
+        return
+    within_s = max(grace_s, PRE_STOP_MIN_S)
+    masks = load_secret_masks(allocation)
+    needs_privilege = any(hook.privileged for hook in hooks)
+    if needs_privilege and "privileged" not in load_allowance_names(allocation.node, allocation.owner):
+        record_node_notice(allocation, PreStopHooksNotAllowed(allocation.attempt))
+        return
+    action.report_progress("runs its pre_stop hooks")
+    failure = executor.run_pre_stop_hooks(
+        allocation.execution_id,
+        hooks,
+        within_s=within_s,
+        covers=masks,
+        cancelled=lambda: compute_stop_grace_s(allocation, timezone.now(), within_s) < within_s,
+    )
+    if failure:
+        error = masks.mask_text(failure)[:FIELD_MAX]
+        record_node_notice(allocation, PreStopHooksFailed(allocation.attempt, error))
+
+
+class DiskWait:
+    """One try to store what an attempt has left. `is_allowed` says whether a full disk postpones its end."""
+
+    def __init__(self, action: RunningAction, ending: ExecutionEnd, *, is_given_up: bool) -> None:
+        self._action, self._began_at = action, time.monotonic()
+        allocation = action.allocation
+        # The attempt keeps its reservation meanwhile, which must not block a machine for ever.
+        is_late = timezone.now() - (ending.at or timezone.now()) > timedelta(seconds=NUMBERS.results_late_s)
+        self.is_allowed = (
+            allocation.type == AllocationType.TASK
+            and allocation.status == allocation.Status.RUNNING
+            and not (is_given_up or is_late)
+            and not list_instances_to_kill().filter(pk=allocation.pk).exists()
+        )
+        self._due_at = _next_try_at.pop(allocation.execution_id, 0.0)
+
+    @property
+    def is_due(self) -> bool:
+        """Whether the pause after the last try is over."""
+        return not self.is_allowed or self._began_at >= self._due_at
+
+    def report_progress(self, text: str = "") -> None:
+        """Report a step, but keep the reason for the wait on display during a try that fails quickly."""
+        is_early = self._due_at and time.monotonic() < self._began_at + REPEATED_STEPS_S
+        self._action.report_progress("" if is_early else text)
+
+    def postpone(self) -> None:
+        """Have the action repeated, and name the disk."""
+        allocation, now = self._action.allocation, time.monotonic()
+        _next_try_at[allocation.execution_id] = max(self._due_at, now + PAUSE_FACTOR * (now - self._began_at))
+        obstacle = (
+            f"the disk of {allocation.node.name} is full; its log and results are stored when there is space"
+        )
+        self._action.retry_later(build_blocked_progress(obstacle))
+        self._action.pause_s = NUMBERS.sweep_pending_s

@@ -1,19 +1,23 @@
-"""A node's main loop. Each pass stores new reports, loads the assignments, and starts the actions that are due.
+"""A node's main loop: stores reports, starts due actions, detects ready instances, and wakes the engine.
 
 Actions run concurrently in threads, and a pass never waits for one. Only the worker that holds the node's lock runs
 this loop, so instances need no locks of their own.
 """
 
 import threading
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+import time
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence, Set
+from contextvars import Context, copy_context
 from datetime import datetime, timedelta
 from functools import partial
+from types import MappingProxyType
 from typing import Final
 from uuid import UUID
 
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
+from deployments.allocations.rules import health
 from deployments.allocations.rules.assignments import (
     Assignment,
     EndedReport,
@@ -23,26 +27,108 @@ from deployments.allocations.rules.assignments import (
 from deployments.allocations.services.assignments import list_node_assignments
 from deployments.allocations.services.lifecycle import select_allocation_relations
 from deployments.allocations.services.reports import store_instance_reports
+from deployments.allocations.services.uptime import (
+    list_up_candidates,
+    mark_allocations_up,
+    record_not_up_reason,
+)
 from deployments.allocations.services.wakeups import SYNC_TASK, wake_nodes
+from deployments.engine.advance import advance_deployments, deployment_advance
 from deployments.engine.apply import CLEAN_UP_TASK
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.rules.progress import NO_PROGRESS, Progress, parse_progress_kind
 from deployments.services.batches import run_batch_isolating_failures
-from node.logger.rules.context import get_request_id
+from deployments.services.stop import ADVANCE_TASK
+from node.logger.rules.context import bind_log_ids, get_request_id
+from node.logger.rules.spans import TRACES
 from node.selectors import get_local_node_ids
 from node.wake import enqueue_now, format_node_queue
-from node.workers.stopping import STOPPING
-from workers.runner import readiness, start_actions, stop_actions
+from node.workers.rules import is_on_worker_node
+from node.workers.stopping import STOPPING, raise_if_stopping
+from workers.executors.base import ExecutionState, ExecutorError, Networking
+from workers.executors.registry import get_executors
+from workers.runner import start_actions, stop_actions
 from workers.runner.action import ActionSteps, RunningAction, build_attempt_fields
-from workers.runner.advancing import DeploymentAdvancer
+from workers.runner.names import sync_names
 from workers.runner.reconcile import ActionKind, NodeAction, NodeState, reconcile_node
 from workers.runtime.threads import Spawn, run_in_runner_pool
+
+
+def record_ready_instances(action: RunningAction) -> None:
+    """Mark the deployment's ready instances as up. Unlike other actions, this writes rows and yields no report."""
+    deployment = action.allocation.deployment
+    node = action.allocation.node
+    now = timezone.now()
+    ready = []
+    awaits_port = False
+    executor_failed = False
+    for instance in list_up_candidates(node.pk, now).filter(deployment=deployment).defer("spec"):
+        try:
+            executor = get_executors(node.identity.did).get(instance.executor)
+            if (
+                executor is None
+                or executor.inspect(instance.execution_id).state is not ExecutionState.RUNNING
+            ):
+                action.ended.append(instance.execution_id)
+            elif port := _find_awaited_port(instance, executor, now):
+                record_not_up_reason(instance, f"waits until it opens {port}")
+                awaits_port = True
+            else:
+                ready.append(instance)
+        except ExecutorError:
+            executor_failed = True
+    # Assigning names briefly disconnects a container. Do it before the instance is marked as up and receives
+    # requests.
+    try:
+        if ready:
+            sync_names(deployment.pk, ready=[instance.pk for instance in ready])
+    except ExecutorError as error:
+        for instance in ready:
+            if not instance.current:
+                record_not_up_reason(instance, f"waits for its names: {error.detail}")
+        ready = [instance for instance in ready if instance.current]
+        executor_failed = True
+    if ready and mark_allocations_up(
+        deployment.pk, node.pk, now, [instance.execution_id for instance in ready]
+    ):
+        # The engine has nothing to do for a running deployment without a problem or an update.
+        stable = Deployment.objects.filter(pk=deployment.pk, status=states.RUNNING, reason="", update=None)
+        action.needs_advance = not stable.exists()
+    if executor_failed and not awaits_port:
+        action.pause_s = NUMBERS.sweep_idle_s
+    else:
+        action.pause_s = NUMBERS.allocation_port_look_s
+
+
+def _find_awaited_port(instance: Allocation, executor: Networking, now: datetime) -> str:
+    """Return the port that an updated instance has yet to open, or "". A health check replaces this test."""
+    if instance.predecessor_ports is None or instance.health:
+        return ""
+    open_ports = executor.find_listening_ports(instance.execution_id)
+    if open_ports is None:
+        return ""
+    predecessor = (
+        Allocation.objects.filter(pk=instance.replaces_id or "").exclude(up_at=None).only("ports").first()
+    )
+    port = health.describe_awaited_port(
+        open_ports,
+        public=health.list_private_ports(instance.bindings),
+        exposed=[f"{number}/tcp" for number in instance.exposed.split()],
+        predecessor_ports=instance.predecessor_ports,
+        public_before=health.list_private_ports(predecessor.bindings if predecessor else ()),
+    )
+    timeout = timedelta(seconds=NUMBERS.allocation_any_port_s)
+    has_timed_out = instance.started_at is None or now - instance.started_at > timeout
+    if port == health.ANY_PORT and has_timed_out:
+        return ""
+    return port
+
 
 ACTIONS: Final[Mapping[ActionKind, Callable[[RunningAction], ActionSteps | None]]] = {
     ActionKind.PREPARE: start_actions.prepare_instance,
     ActionKind.START: start_actions.start_instance,
-    ActionKind.SETTLE: readiness.record_ready_instances,
+    ActionKind.SETTLE: record_ready_instances,
     ActionKind.STOP: stop_actions.stop_instance,
     ActionKind.DRAIN: stop_actions.stop_instance,
     ActionKind.COLLECT: stop_actions.collect_exited_instance,
@@ -59,6 +145,86 @@ BATCH_THRESHOLD: Final = 6
 BATCH_WAIT_S: Final = 1.0
 # Added to timeouts, so that the awaited action is already due when the pass reads the clock.
 TIMER_SLACK_S: Final = 0.02
+
+# Under steady load, each round is followed by a pause three times as long. Changes accumulate meanwhile, and a
+# larger batch costs less per deployment. A full batch ends the pause.
+PAUSE_FACTOR: Final = 3
+PAUSE_MAX_S: Final = 1.0
+
+
+class DeploymentAdvancer:
+    """Advances deployments in one thread at a time. Those submitted meanwhile form the next batch.
+
+    Deployments that `list_blocked` returns are skipped. The code that blocks one must submit it again afterwards.
+    """
+
+    def __init__(self, spawn: Spawn, list_blocked: Callable[[], Set[str]]) -> None:
+        self._spawn = spawn
+        self._list_blocked = list_blocked
+        self._condition = threading.Condition()
+        self._due: dict[str, Context] = {}  # deployment id -> context with its log ids
+        self._busy = False
+
+    def advance(
+        self, deployment_ids: Iterable[str], requests: Mapping[str, str] = MappingProxyType({})
+    ) -> None:
+        """Advance deployments now, or in the next batch if another thread is already advancing some.
+
+        `requests` maps a deployment id to the request id for its log lines. The default is the caller's request id.
+        """
+        with self._condition:
+            for deployment_id in deployment_ids:
+                with bind_log_ids(request=requests.get(deployment_id, "")):
+                    self._due[deployment_id] = copy_context()
+            self._condition.notify()
+            if self._busy or not self._due:
+                return
+            self._busy = True
+        # Outside the lock, so that other threads can submit deployments while the engine runs.
+        self._run_round(after_s=0.0)
+
+    def _run_round(self, after_s: float) -> None:
+        started_at = time.monotonic()
+        due: dict[str, Context] = {}
+        try:
+            with self._condition:
+                self._condition.wait_for(lambda: len(self._due) >= NUMBERS.steps_at_once, after_s)
+                started_at = time.monotonic()
+                due = self._due
+                self._due = {}
+            self._advance_in_batches(due)
+        finally:
+            with self._condition:
+                # Check and clear `_busy` under one lock, or a deployment submitted in between would be missed.
+                has_next_round = bool(due and self._due)
+                self._busy = has_next_round
+            if has_next_round:
+                pause_s = 0.0
+                if len(due) > 1:  # after the first deployment of a burst, the container engine is still idle
+                    pause_s = min(PAUSE_MAX_S, PAUSE_FACTOR * (time.monotonic() - started_at))
+                self._spawn(partial(self._run_round, pause_s))
+
+    def _advance_in_batches(self, due: dict[str, Context]) -> None:
+        def advance_batch(batch: Sequence[str]) -> None:
+            if len(batch) == 1:
+                due[batch[0]].copy().run(deployment_advance, batch[0])
+            else:
+                Context().run(advance_deployments, batch)
+
+        # Tracing turns batching off, because a span belongs to the trace of a single deployment.
+        batch_size = 1 if TRACES.is_enabled else NUMBERS.steps_at_once
+        remaining = list(due)
+        while remaining:
+            raise_if_stopping()
+            blocked = self._list_blocked()
+            batch = [
+                deployment_id for deployment_id in remaining[:batch_size] if deployment_id not in blocked
+            ]
+            remaining = remaining[batch_size:]
+            if batch and is_on_worker_node():  # only the host node has the key for bids and tokens
+                enqueue_now(ADVANCE_TASK, *batch, queue="orchestrator")
+            elif batch:
+                run_batch_isolating_failures(advance_batch, batch)
 
 
 class NodeRunner:

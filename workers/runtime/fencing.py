@@ -25,7 +25,7 @@ from django.conf import settings
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.atomic_files import write_atomically
-from node.hosts.rules.lease import read_boot_clock_s
+from node.hosts.rules import read_boot_clock_s
 from workers.executors.base import Cause, ExecutionState, Executor, ExecutorError, Runtime
 from workers.executors.registry import get_executors
 

@@ -21,7 +21,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import is_same_version
 from deployments.machines import loss
 from deployments.machines.loss import handle_node_heartbeat
-from node.hosts.rules.lease import read_boot_clock_s
+from node.hosts.rules import read_boot_clock_s
 from node.models import Node
 from node.outside import OUTSIDE
 from node.selectors import host_node

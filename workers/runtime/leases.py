@@ -15,8 +15,7 @@ from django.db.models import Exists, OuterRef
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from deployments.engine.advance import deployment_advance
-from deployments.engine.sweeps import list_expired_jobs
+from deployments.engine.advance import deployment_advance, list_expired_jobs
 from deployments.models import Allocation, Job
 from deployments.remote.services.jobs import (
     compute_lease_end,
@@ -26,7 +25,7 @@ from deployments.remote.services.jobs import (
 )
 from deployments.rules import states
 from deployments.rules.states import UNWANTED
-from node.hosts.rules.lease import read_boot_clock_s
+from node.hosts.rules import read_boot_clock_s
 from node.models import Node
 from node.wake import suppress_wakeups
 from node.workers.rules import is_on_worker_node

@@ -11,8 +11,8 @@ from capabilities.key import custody
 from capabilities.key.rules import agent, keystore
 from capabilities.key.rules.did import encode_did_key
 from capabilities.rules.refusal import Refusal
-from deployments.remote.services.part_responses import release_abandoned_part_claims
-from node.hosts.rules.lease import read_boot_clock_s
+from deployments.remote.services.part_messages import release_abandoned_part_claims
+from node.hosts.rules import read_boot_clock_s
 from node.machines.services.hardware import (
     WORKER_STARTED,
     record_hardware_facts,
@@ -20,7 +20,7 @@ from node.machines.services.hardware import (
     record_usage_sample,
 )
 from node.models import Node
-from node.statements.presence import MachineOnline
+from node.statements import MachineOnline
 from node.wake import enqueue_now, format_node_queue
 from node.workers.rules import is_fenced
 from node.workers.stopping import STOPPING

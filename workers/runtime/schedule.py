@@ -12,7 +12,7 @@ COPY_SWEEP_S: Final = min(NUMBERS.remote_logs_look_s, NUMBERS.results_copy_s / 2
 
 
 class Subject(Enum):
-    """Something that a sweep looks after. `workers.runtime.subjects` says when it exists."""
+    """Something that a sweep looks after. `workers.runtime.beat` says when it exists."""
 
     DEPLOYMENTS = auto()
     REMOTE_WORK = auto()

@@ -21,7 +21,7 @@ from celery.signals import worker_ready, worker_shutting_down
 
 from capabilities.config.numbers import NUMBERS
 from node.workers.stopping import STOPPING, Interrupted, raise_if_stopping, signal_worker_stop
-lazy from deployments.remote.services.part_responses import release_abandoned_part_claims
+lazy from deployments.remote.services.part_messages import release_abandoned_part_claims
 lazy from node.workers.claims import abandon_own_claims
 
 logger = logging.getLogger(__name__)

@@ -21,8 +21,7 @@ from workers.results.store import ResultsStore, is_version_here
 from workers.runtime.task_locks import run_exclusively
 from workers.storage import objects
 from workers.storage.attempts import unpack_log, upload_attempt_files
-from workers.streams.node import is_sibling_node, read_node_stream
-from workers.streams.stream_requests import KeptLog
+from workers.streams.node import KeptLog, is_sibling_node, read_node_stream
 
 logger = logging.getLogger(__name__)
 DUE_MAX: Final = 1_000

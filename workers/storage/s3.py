@@ -14,7 +14,7 @@ from obstore.exceptions import BaseError
 from obstore.store import S3Store
 
 from capabilities.config.numbers import NUMBERS
-from node.backups.rules.location import RepositoryLocation
+from node.backups.rules import RepositoryLocation
 from node.storage.rules import parse_storage_address
 
 if TYPE_CHECKING:

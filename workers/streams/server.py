@@ -26,7 +26,7 @@ from workers.runtime.threads import run_in_thread
 from workers.secrets.delivery import seal_secrets_for_node
 from workers.storage.attempts import pack_log
 from workers.storage.objects import open_scratch_file
-from workers.streams import stream_requests
+from workers.streams import node
 from workers.streams.channel import AsyncChannel, Channel, ChannelClosedError
 from workers.uploads.chunk_server import stream_bundle_chunks
 
@@ -36,18 +36,18 @@ SECRETS: Final = threading.Semaphore(8)
 CHUNKS: Final = threading.Semaphore(2 * NUMBERS.files_asks_at_once)
 
 
-def serve_node_stream(name: str, request: stream_requests.StreamRequest) -> None:
+def serve_node_stream(name: str, request: node.StreamRequest) -> None:
     """Answer a question on the channel with this name, for as long as the other side is there."""
     channel = Channel(name, serves=True)
-    if isinstance(request, stream_requests.Port):
+    if isinstance(request, node.Port):
         asyncio.run_coroutine_threadsafe(_carry_port(AsyncChannel(channel), request), _get_port_loop())
         return
     with closing(channel), suppress(ChannelClosedError):
         try:
             match request:
-                case stream_requests.Exec(allocation, command):
+                case node.Exec(allocation, command):
                     _carry_terminal(channel, AllocationTerminals().open(allocation, command), command)
-                case stream_requests.VolumeFiles(volume, command):
+                case node.VolumeFiles(volume, command):
                     _carry_terminal(channel, AllocationTerminals().open_volume(volume, command), command)
                 case _:
                     response = _build_response(channel, request)
@@ -59,31 +59,29 @@ def serve_node_stream(name: str, request: stream_requests.StreamRequest) -> None
             channel.send_json(error=refusal.to_problem())
 
 
-def _build_response(channel: Channel, request: stream_requests.OneWayRequest) -> Iterable[bytes]:
+def _build_response(channel: Channel, request: node.OneWayRequest) -> Iterable[bytes]:
     logs = AllocationLogs()
     match request:
-        case stream_requests.LogText(allocation, query, notices_apart):
+        case node.LogText(allocation, query, notices_apart):
             notify = partial(_send_notice, channel) if notices_apart else None
             return _split_chunks(logs.read(allocation, query, stopped=channel.is_abandoned, tell=notify))
-        case stream_requests.LogPart(allocation, query, position, max_bytes, wait_s):
+        case node.LogPart(allocation, query, position, max_bytes, wait_s):
             cursor = Cursor.parse(position)
             part = logs.part(allocation, query, cursor, most_bytes=max_bytes, wait_s=wait_s)
-            return _encode_json(
-                asdict(stream_requests.PartOfLog(pack_log_pieces(part.pieces), str(cursor), part.end))
-            )
-        case stream_requests.LogAttempts(allocation):
+            return _encode_json(asdict(node.PartOfLog(pack_log_pieces(part.pieces), str(cursor), part.end)))
+        case node.LogAttempts(allocation):
             return _encode_json(logs.attempts(allocation))
-        case stream_requests.LogFolder(allocation):
+        case node.LogFolder(allocation):
             return _encode_json(logs.write(allocation))
-        case stream_requests.KeptLog(allocation, attempt):
+        case node.KeptLog(allocation, attempt):
             return _stream_stored_log(_load_allocation(allocation), attempt)
-        case stream_requests.ResultsSnapshot(allocation, round_id):
+        case node.ResultsSnapshot(allocation, round_id):
             return _encode_json(SiteSnapshots().request(_load_allocation(allocation), round_id).wire())
-        case stream_requests.SnapshotChunks(allocation, digest, chunks):
+        case node.SnapshotChunks(allocation, digest, chunks):
             return SiteSnapshots().read_chunks(_load_allocation(allocation), digest, chunks)
-        case stream_requests.Chunks():
+        case node.Chunks():
             return _stream_chunks(channel, request)
-        case stream_requests.Secrets(allocation):
+        case node.Secrets(allocation):
             with SECRETS:
                 return [seal_secrets_for_node(_load_allocation(allocation))]
         case _:
@@ -115,7 +113,7 @@ def _stream_stored_log(allocation: Allocation, attempt: int) -> Iterator[bytes]:
             yield from iter(partial(file.read, PIECE_BYTES), b"")
 
 
-def _stream_chunks(channel: Channel, request: stream_requests.Chunks) -> Iterator[bytes]:
+def _stream_chunks(channel: Channel, request: node.Chunks) -> Iterator[bytes]:
     with CHUNKS:
         yield from stream_bundle_chunks(
             _load_allocation(request.allocation), request.digest, request.chunks, channel.is_abandoned
@@ -175,7 +173,7 @@ def _get_port_loop() -> asyncio.AbstractEventLoop:
     return loop
 
 
-async def _carry_port(carrier: AsyncChannel, request: stream_requests.Port) -> None:
+async def _carry_port(carrier: AsyncChannel, request: node.Port) -> None:
     service, client = StreamPairProtocol(), StreamPairProtocol()
     try:
         transport, _ = await AllocationConnections().open(

@@ -3,15 +3,15 @@
 from celery import shared_task
 from django.utils import timezone
 
-from node.profile import benchmark
+from node.profile import services
 from node.selectors import local_node
 from workers.runtime.task_locks import run_exclusively
 
 
-@shared_task(name=benchmark.MEASURE)
+@shared_task(name=services.MEASURE)
 def run_benchmark(pk: int) -> None:
     """Run one requested benchmark."""
-    benchmark.measure(pk)
+    services.measure(pk)
 
 
 @shared_task(name="workers.tasks.benchmark.sweep")
@@ -19,6 +19,6 @@ def run_benchmark(pk: int) -> None:
 def run_due_benchmark() -> None:
     """Run a benchmark whose wake-up was lost, or that is due because the hardware has changed."""
     node = local_node()
-    due = benchmark.sweep_benchmarks(node, timezone.now())
+    due = services.sweep_benchmarks(node, timezone.now())
     if due is not None:
-        benchmark.measure(due.pk)
+        services.measure(due.pk)

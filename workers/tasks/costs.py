@@ -4,15 +4,14 @@ from celery import shared_task
 from django.utils import timezone
 
 from deployments.costs.services.budgets import send_budget_warnings
-from deployments.costs.services.contracts import settle_contracts
-from deployments.costs.services.exchange import (
+from deployments.costs.services.contracts import (
     DELIVER_TASK,
     deliver_signed_documents,
     list_sites_awaiting_delivery,
+    settle_contracts,
 )
-from deployments.costs.services.meter import reconcile_meters
+from deployments.costs.services.meter import meter_volumes, reconcile_meters
 from deployments.costs.services.statements import issue_due_statements
-from deployments.costs.services.volumes import meter_volumes
 from node.models import Peer
 from node.selectors import local_node
 from node.wake import NETWORK_QUEUE

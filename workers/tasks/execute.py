@@ -12,8 +12,8 @@ from deployments.models import Allocation
 from deployments.networks.names import ARRANGE_TASK
 from deployments.volumes.removal import DISK_CLEANUP_TASK
 from node.logger.rules.context import with_log_id
+from node.machines.services.disk_usage import REMOVE_UNWANTED
 from node.machines.services.hardware import record_hardware_facts, record_usage_sample
-from node.machines.services.kept_containers import REMOVE_UNWANTED
 from node.machines.services.ledger import IMAGES
 from node.models import Image
 from node.selectors import get_local_node_ids, local_node
@@ -26,11 +26,10 @@ from workers.exec.terminals import clean_up_lost_sessions
 from workers.executors.base import ExecutorError
 from workers.executors.registry import get_executors
 from workers.executors.services import record_executors
-from workers.firewall.egress import apply_deployment_egress
+from workers.firewall.watch import apply_deployment_egress
 from workers.results.snapshot_folders import remove_ended_snapshots
 from workers.runner import names, reconciliation
-from workers.runner.disks import enforce_disk_limit, evict_for_disk_pressure
-from workers.runner.free_disk import enforce_free_disk
+from workers.runner.disk_limits import enforce_disk_limit, enforce_free_disk, evict_for_disk_pressure
 from workers.runner.sync import get_local_runner, get_node_runner
 from workers.runtime.pool import Lane
 from workers.runtime.task_locks import run_exclusively

@@ -3,7 +3,7 @@
 from celery import shared_task
 
 from deployments.models import VmImage
-from node.machines.services.grants import IMAGES
+from node.machines.services.ledger import IMAGES
 from node.models import Image
 from node.selectors import local_node
 from node.wake import format_node_queue

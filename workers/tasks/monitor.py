@@ -11,23 +11,25 @@ from capabilities.audit.services import seal_pending_entries
 from capabilities.retention import apply_retention_rules
 from capabilities.rules.refusal import Refusal
 from capabilities.token.services import claim_expiry_warnings
-from deployments.engine.advance import deployment_advance
-from deployments.engine.sweeps import list_lost_node_deployments
+from deployments.engine.advance import deployment_advance, list_lost_node_deployments
 from deployments.machines.loss import record_lost_nodes
 from deployments.networks.client_services import disconnect_stale_clients
+from deployments.notices.alerts import (
+    notify_of_offline_machines,
+    notify_of_quota_use,
+    notify_of_runtime_limits,
+    notify_of_unhealthy_services,
+)
 from deployments.notices.events import list_events_to_notify, notify_of_timeline_event
-from deployments.notices.health import notify_of_unhealthy_services
-from deployments.notices.limits import notify_of_quota_use, notify_of_runtime_limits
-from deployments.notices.offline import notify_of_offline_machines
 from deployments.remote.selectors import list_sites_with_lost_parts
-from deployments.results.capacity import notify_of_full_store
+from deployments.results.retention import notify_of_full_store
 from node.actors.nonces import purge_expired_nonces
 from node.machines.rules.hardware import GpuUse
 from node.machines.services import hardware, ledger
 from node.notices import alarms
 from node.selectors import local_node
 from node.site.selectors import get_site_address
-from node.statements.settings import GrantExpiring
+from node.statements import GrantExpiring
 from workers.probes.certificates import fetch_certificate_validity, read_certificate_validity
 from workers.runner.gpu_faults import GpuWatch
 from workers.runner.reconciliation import kill_attempts_on_lost_gpus, log_and_suppress

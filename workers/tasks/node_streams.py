@@ -7,8 +7,7 @@ from pydantic import TypeAdapter
 
 from workers.runtime.threads import run_in_thread
 from workers.streams import server
-from workers.streams.node import SERVE
-from workers.streams.stream_requests import KINDS, StreamRequest
+from workers.streams.node import KINDS, SERVE, StreamRequest
 
 
 @cache

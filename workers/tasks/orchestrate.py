@@ -10,34 +10,33 @@ from deployments.arrays.feeder import advance_array
 from deployments.arrays.task_deployments import FEED_TASK
 from deployments.chains.release import advance_waiting_work
 from deployments.chains.selectors import list_due_waiters
-from deployments.engine.apply import REMOTE_CAPACITY_TASK
-from deployments.engine.freed_resources import (
+from deployments.engine.advance import (
     RESOURCES_FREED_TASK,
     handle_freed_remote_capacity,
     handle_freed_resources,
 )
-from deployments.hooks.calls import APPLY_TASK
+from deployments.engine.apply import REMOTE_CAPACITY_TASK
 from deployments.hooks.redeploy import list_due_hooks, process_hook_calls
+from deployments.hooks.services import APPLY_TASK
 from deployments.models import Array, Deployment, Hook
 from deployments.rules.states import ArrayState, Desired
 from deployments.scaling.services import autoscale_deployment
 from deployments.schedules.clock import STEP_TASK, advance_schedule, wake_due_schedules
 from deployments.selectors import build_launched_filter
 from deployments.services.stop import ADVANCE_TASK
-from deployments.shells.closing import (
+from deployments.shells.job_start import CLOSE_SHELL
+from deployments.shells.services import (
     close_shell_for_start,
     close_shell_if_unused,
     list_unsettled_shells,
 )
-from deployments.shells.job_start import CLOSE_SHELL
 from deployments.sleep.selectors import load_instance_activities
 from deployments.sleep.services import refresh_and_list_idle, sleep_if_due
 from node.models import Node
 from node.selectors import host_node
 from node.wake import NETWORK_QUEUE
-from workers.results.chained import bundle_results
+from workers.results.chained import apply_results_to_upload, bundle_results
 from workers.results.remote import has_pending_output
-from workers.results.updated_upload import apply_results_to_upload
 from workers.runner.reconciliation import log_and_suppress
 from workers.runner.sync import get_local_runner
 from workers.runtime.pool import PEER_REQUESTS, STEPS, Lane, build_holder_lookup, send_once

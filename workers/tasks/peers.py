@@ -8,7 +8,7 @@ from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
 from node.gossip.messages import GOSSIP_TASK
-from node.gossip.services.exchange import run_gossip_round
+from node.gossip.services import run_gossip_round
 from node.models import Peer
 from node.peers.services import endings, hello, network, outgoing, revocations
 from node.peers.services.host import is_p2p_host_up

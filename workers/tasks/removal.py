@@ -18,7 +18,6 @@ from node.workers.rules import is_on_worker_node
 from workers.lending import forget_removed_guest_outputs, measure_all_guest_outputs
 from workers.logs.retention import enforce_log_retention, remove_deployment_folder
 from workers.results.conversion import convert_deployment_archives, list_unconverted_deployments
-from workers.results.release import list_overdue_instances
 from workers.results.retention import (
     DISCARD_RESULTS_TASK,
     discard_bundles,
@@ -26,6 +25,7 @@ from workers.results.retention import (
     forget_lost_archives,
     free_handed_over_versions,
     group_bundles,
+    list_overdue_instances,
 )
 from workers.results.store import ResultsStore
 from workers.runtime.pool import send_once

@@ -9,7 +9,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules.did import decode_did_key
 from capabilities.rules.refusal import Refusal
 from deployments.bids.services import rounds
-from deployments.engine import sweeps, unattended
+from deployments.engine import advance, provider
 from deployments.engine.advance import deployment_advance
 from deployments.lending.services import SWEEP_TASK
 from deployments.models import BidRequest, Deployment, Part
@@ -18,10 +18,11 @@ from deployments.moves import offline_jobs
 from deployments.placement.edges import measure_round_edges
 from deployments.queue.services import queue
 from deployments.remote.messages import BidsMessage
-from deployments.remote.services import jobs, part_requests, part_responses, parts, received_requests
+from deployments.remote.services import bids as received_requests
+from deployments.remote.services import jobs, part_messages, parts
+from deployments.remote.services.bids import SEND_BIDS_TASK
 from deployments.remote.services.grants import grant_ensemble_access
 from deployments.remote.services.received_reports import record_returned_sites
-from deployments.remote.services.received_requests import SEND_BIDS_TASK
 from deployments.services.timeline import REPORT_TASK
 from node.models import Peer
 from node.peers.rules.delivery import Unreachable
@@ -89,20 +90,20 @@ def send_bids(did: str, ensemble_id: str, nonce: int) -> None:
 @trace_deployment_task(Part, span="step")
 def advance_part(part_id: int) -> None:
     """Send the due messages to a part's site until there are no more, or the site does not answer."""
-    while part := part_responses.claim_part(part_id, timezone.now()):
+    while part := part_messages.claim_part(part_id, timezone.now()):
         try:
             accepted = _send_next_message(part)
         finally:
             part.release()
         if accepted is not None:
             deployment_advance(part.deployment_id)
-        if not accepted and not part_responses.has_newer_generation(part):
+        if not accepted and not part_messages.has_newer_generation(part):
             return
 
 
 def _send_next_message(part: Part) -> bool | None:
     """Send the next message. Return whether the site accepted it, or None when there was none to send."""
-    message = part_requests.find_due_part_message(part, timezone.now())
+    message = part_messages.find_due_part_message(part, timezone.now())
     if message is None:
         return None
     peer = Peer.objects.filter(did=part.site).first()
@@ -126,12 +127,12 @@ def _send_next_message(part: Part) -> bool | None:
             timeout_s=NUMBERS.part_ask_timeout_s,
             rounds=1,
         )
-        part_responses.record_part_response(part, message, response.payload, timezone.now())
+        part_messages.record_part_response(part, message, response.payload, timezone.now())
     except Unreachable as error:
-        part_responses.record_part_unreachable(part, message, error.detail, timezone.now())
+        part_messages.record_part_unreachable(part, message, error.detail, timezone.now())
         return False
     except Refusal as refusal:
-        part_responses.record_part_refusal(part, message, refusal, timezone.now())
+        part_messages.record_part_refusal(part, message, refusal, timezone.now())
         return False
     return True
 
@@ -156,15 +157,15 @@ def sweep_remote_work() -> None:
         send_once(advance_part.name, key, queue=NETWORK_QUEUE)
     record_returned_sites(now)
     for deployment_id in (
-        *sweeps.list_expired_jobs(now),
-        *sweeps.list_silent_site_deployments(now),
+        *advance.list_expired_jobs(now),
+        *advance.list_silent_site_deployments(now),
         *queue.list_due_for_rebid(now),
     ):
         with log_and_suppress("advancing", deployment_id):
             deployment_advance(deployment_id)
-    for deployment_id in unattended.list_jobs_awaiting_resume():
+    for deployment_id in provider.list_jobs_awaiting_resume():
         with log_and_suppress("resuming", deployment_id):
-            unattended.resume_evicted_job(deployment_id, now)
+            provider.resume_evicted_job(deployment_id, now)
     for deployment_id, nodes in offline_jobs.map_overdue_jobs(now).items():
         with log_and_suppress("moving", deployment_id):
             offline_jobs.move_overdue_jobs(deployment_id, nodes, now)

@@ -11,7 +11,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.allocations.selectors import load_supply_holder
 from deployments.arrays.task_deployments import wake_array
 from deployments.engine.advance import deployment_advance
-from deployments.exec.ssh_logins import END_REVOKED
+from deployments.exec.services import END_REVOKED
 from deployments.models import Allocation
 from deployments.remote.services.received_reports import KEEP_LOG_TASK
 from deployments.results.checkpoints import (
@@ -31,13 +31,13 @@ from workers.remote.samples import RemoteSampler
 from workers.results import remote as remote_results
 from workers.results.checkpoints import choose_checkpoint
 from workers.results.finding import has_pending_results
-from workers.results.release import release_collected_results
 from workers.results.remote_copies import (
     COPY_RESULTS,
     copy_results_if_due,
     delete_superseded_copies,
     list_due_copies,
 )
+from workers.results.retention import release_collected_results
 from workers.results.snapshots import TAKE_SNAPSHOT, take_requested_snapshot
 from workers.runtime.pool import Lane, send_once
 from workers.runtime.task_locks import run_exclusively

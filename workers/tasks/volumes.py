@@ -7,7 +7,7 @@ from django.db.models import Q, QuerySet
 
 from capabilities.rules.refusal import Refusal
 from deployments.models import Part
-from deployments.volumes.site_messages import LIST
+from deployments.volumes.messages import LIST
 from node.models import Node, Peer, Volume
 from node.peers.selectors.agreements import has_portable_delegation, list_sites_allowing
 from node.volumes.person_keys import COMPARE

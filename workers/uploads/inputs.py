@@ -1,38 +1,57 @@
-"""Brings the files of an allocation to this node before it starts, and says how its container gets them.
+"""Brings an allocation's files and build context to this node, and says how its container gets them.
 
 A bundle is mounted read-only from a folder that all containers share. With `read_only: false` each container gets a
 copy of its own. Where the allocation mounts a volume at the same place, the files are the beginning of a new volume.
 An older volume gets them by a merge.
+
+The copy is made at each start, so it leaves those volumes out: their files are newer. A volume gets its part of the
+folder only while it is new.
 """
 
 import hashlib
-from collections.abc import Callable, Iterator, Sequence
+import os
+import posixpath
+import tarfile
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import replace
-from functools import partial
-from pathlib import Path
+from dataclasses import dataclass, replace
+from functools import cached_property, partial
+from pathlib import Path, PurePosixPath
+from typing import Protocol
 
 from django.conf import settings
 
 from capabilities.rules.file_locks import hold_file_lock_if_free
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.fields.volumes import iter_required_folders
-from deployments.formats.bundle import Bundle
-from deployments.formats.entries import FOLDER
+from deployments.ensemble.workload.build import DOCKERFILE, DOCKERFILE_MAX_BYTES
+from deployments.formats.bundle import Bundle, iter_chunk_sizes
+from deployments.formats.entries import (
+    FOLDER,
+    LINK,
+    ROOT,
+    SMALL_BYTES,
+    BundleEntry,
+    decode_file_name,
+    include_external_links,
+    parse_mtime_ns,
+)
+from deployments.formats.ignore import IgnoreRules
 from deployments.models import Allocation
 from deployments.results.retention import is_handed_over
 from deployments.results.statements import ContinuesWithAttempt
 from deployments.rules.progress import Progress
 from deployments.rules.states import Desired
 from deployments.services.timeline import record_node_notice
+from deployments.uploads.services import load_build_ignore_rules
 from node.machines.services.ledger import clear_reservation_expiry
-from node.workers.progress import Reporter, publish_progress, relay_progress
+from node.workers.progress import ByteProgress, Reporter, ignore_progress, publish_progress, relay_progress
 from node.workers.rules import is_on_worker_node
 from node.workers.stopping import sleep_unless_stopping
 from workers.caches.results import ResultsCache, StoreWithCachedResults
 from workers.datasets.copies import prepare_dataset_store
 from workers.executors.base import Cause, ExecutorError
-from workers.executors.order import ExecutionRequest, Mount
+from workers.executors.order import VOLUME_SEED_PATH, ArchiveFactory, ContainerView, ExecutionRequest, Mount
 from workers.results.checkpoints import require_saved_version
 from workers.results.limits import ResultsLimit
 from workers.results.restoring import (
@@ -41,16 +60,18 @@ from workers.results.restoring import (
     is_at_or_below,
 )
 from workers.results.store import ResultsStore
-from workers.uploads.context import BundleBuildContext
-from workers.uploads.copied_uploads import ChunkFetcher, CopiedUpload, find_uploaded_files
 from workers.uploads.downloads import ensure_downloaded
-from workers.uploads.fetcher import FINAL_STATUSES, BundleFetcher
-from workers.uploads.sources import ChunkSource, HostSource, OrchestratorSource
+from workers.uploads.fetcher import FINAL_STATUSES, BundleFetcher, ChunkSource, HostSource, OrchestratorSource
 from workers.uploads.store import BundleStore, MissingChunkError
-from workers.uploads.trees import ensure_bundle_tree, stream_seed_archive
-from workers.volumes.bundles import merge_instance_bundle, needs_bundle_merge
+from workers.uploads.trees import (
+    ensure_bundle_tree,
+    resolve_entry_owner,
+    stream_bundle_archive,
+    stream_seed_archive,
+)
+from workers.volumes.bundles import ensure_volume_folder, merge_instance_bundle, needs_bundle_merge
 from workers.volumes.first_user import add_volume_claims
-from workers.volumes.merge import ensure_volume_folder
+from workers.volumes.seeds import UidGid
 
 LOCK_RETRY_S = 0.1
 # Damaged chunks are found one by one.
@@ -372,3 +393,189 @@ def _lock_fetch(lock: Path, report: Reporter, stopped: Callable[[], bool]) -> It
         waited = True
         relay_progress(lock, report)
         sleep_unless_stopping(LOCK_RETRY_S)
+
+
+class BundleBuildContext:
+    """Implements `workers.executors.order.BuildContext`. `fetch` brings the folder to this node, unless it is here.
+
+    `refetchable`: another node has the folder, too, so that this one need not keep it. `dockerfile` is its path in the
+    folder, and empty for an inline one. The folder may come from anywhere, so its ignore files are applied here.
+    """
+
+    def __init__(
+        self,
+        store: BundleStore,
+        digest: str,
+        fetch: Callable[[], None],
+        *,
+        refetchable: bool,
+        dockerfile: str = DOCKERFILE,
+    ) -> None:
+        self.fetch = fetch
+        self._dockerfile = dockerfile
+        self._store, self._digest, self._refetchable = store, digest, refetchable
+
+    def read(self, path: str) -> bytes | None:
+        """Return the content of a file, which must be small."""
+        return self._store.file(self._digest, path, DOCKERFILE_MAX_BYTES)
+
+    def archive(self, own: Mapping[str, bytes], wanted: Sequence[str]) -> Iterator[bytes]:
+        """Return an archive that belongs to root. A link on the way to what is `wanted` could lead to anything."""
+        return self._build_archive(own, wanted, self._ignored)
+
+    def entries(self) -> Iterator[BundleEntry]:
+        """Yield what the ignore files leave, with the links that lead out of the folder. `archive` lacks those."""
+        return self._ignored.filter_entries(include_external_links(self._store.read_entries(self._digest)))
+
+    def content(self, entry: BundleEntry) -> Iterator[bytes]:
+        """Yield the content of a file."""
+        return self._store.content(entry)
+
+    @cached_property
+    def _ignored(self) -> IgnoreRules:
+        return replace(load_build_ignore_rules(self._store, self._digest, self._dockerfile), keep=())
+
+    def _build_archive(
+        self, own: Mapping[str, bytes], wanted: Sequence[str], ignored: IgnoreRules
+    ) -> Iterator[bytes]:
+        for name, data in own.items():
+            info = tarfile.TarInfo(name)
+            info.size = len(data)
+            yield info.tobuf(tarfile.GNU_FORMAT, "utf-8", "surrogateescape") + data
+            yield b"\0" * (-len(data) % tarfile.BLOCKSIZE)
+        if wanted:
+            chosen = self._select_entries(
+                [tuple(filter(None, os.fsencode(path).split(b"/"))) for path in wanted]
+            )
+            others = (
+                entry
+                for entry in ignored.filter_entries(chosen)
+                if entry.path_segments and decode_file_name(entry.path) not in own
+            )
+            yield from stream_bundle_archive(
+                self._store, self._digest, ".", ContainerView((0, 0), lambda path: None), others
+            )
+        else:
+            yield b"\0" * tarfile.RECORDSIZE
+
+    def _select_entries(self, paths: list[tuple[bytes, ...]]) -> Iterator[BundleEntry]:
+        """Yield the entries at these paths and below them, and the folders on the way."""
+
+        def is_ancestor(entry: BundleEntry) -> bool:
+            return any(path[: len(entry.path_segments)] == entry.path_segments for path in paths)
+
+        whole = () in paths or any(
+            entry.type == LINK and is_ancestor(entry) for entry in self._store.read_entries(self._digest)
+        )
+        for entry in self._store.read_entries(self._digest):
+            if whole or is_ancestor(entry) or any(entry.path_segments[: len(path)] == path for path in paths):
+                yield entry
+
+    def drop(self) -> None:
+        """Delete the chunks that can be fetched again."""
+        if self._refetchable:
+            self._store.drop_chunks(self._digest)
+
+
+class ChunkFetcher(Protocol):
+    """Gets the chunks that a function finds missing or damaged, and calls it again."""
+
+    def __call__[Result](self, use: Callable[[], Result], /) -> Result:
+        """Return the result of the function. Raise ExecutorError."""
+
+
+@dataclass(frozen=True, slots=True)
+class CopiedUpload:
+    """A bundle that a container gets at `path`. With `own`, its files belong to the container's user."""
+
+    store: BundleStore
+    digest: str
+    path: str
+    own: bool
+    # Returns the paths that an earlier attempt has replaced or deleted.
+    list_hidden: Callable[[], Sequence[str]] = list
+    # Without it, all chunks have been checked. With it, only those that are copied will be.
+    fetcher: ChunkFetcher | None = None
+    report: Reporter = ignore_progress
+
+    @property
+    def bundle_folder(self) -> Path:
+        """The folder of the bundle in its store."""
+        return self.store.get_bundle_folder(self.digest)
+
+    def stream_archive(self, inside: ContainerView) -> Iterator[bytes]:
+        """Return the archive for the container's own files."""
+        return self.stream_entries(self.list_entries(inside.mount_points, inside.working_directory), inside)
+
+    def list_entries(self, mount_points: Sequence[str], working_directory: str) -> list[BundleEntry]:
+        """Return the entries for the container's own files, without the hidden paths and those of volumes."""
+        entries = self._read_entries()
+        hidden = [posixpath.normpath(posixpath.join(working_directory, path)) for path in self.list_hidden()]
+        if is_at_or_below(self.path, hidden):
+            return []
+        covered = set(map(b"/".join, filter(None, map(self._locate, (*mount_points, *hidden)))))
+        for entry in entries if covered else ():  # a folder comes before its content
+            if entry.path.rpartition(b"/")[0] in covered:
+                covered.add(entry.path)
+        return [entry for entry in entries if entry.path not in covered]
+
+    def resolve_owner(self, entry: BundleEntry, user: UidGid) -> UidGid:
+        """Return to whom an entry belongs in a container of this user."""
+        return user if self.own else resolve_entry_owner(entry, user)
+
+    def stream_entries(self, entries: Sequence[BundleEntry], inside: ContainerView) -> Iterator[bytes]:
+        """Return the archive of some entries.
+
+        Scripts find their newest checkpoint by its ctime, so the files that share no chunk come last, the oldest first.
+        """
+        in_order = sorted(
+            entries,
+            key=lambda entry: parse_mtime_ns(entry.modified or "0") if entry.size > SMALL_BYTES else -1,
+        )
+        return self._stream_to(self.path, in_order, inside)
+
+    def has_folder_at(self, mount: Mount) -> bool:
+        """Say whether the mount hides a folder of the upload."""
+        segments = self._locate(mount.destination)
+        return bool(segments) and any(
+            entry.type == FOLDER and entry.path_segments == segments for entry in self._read_entries()
+        )
+
+    def stream_volume_archive(self, mount: Mount, inside: ContainerView) -> Iterator[bytes]:
+        """Return the archive that puts the folder which a mount hides into its volume."""
+        segments = self._locate(mount.destination)
+        entries = [
+            replace(entry, path=b"/".join(entry.path_segments[len(segments) :]) or ROOT)
+            for entry in self._read_entries()
+            if entry.path_segments[: len(segments)] == segments
+        ]
+        return self._stream_to(posixpath.join(VOLUME_SEED_PATH, mount.subpath), entries, inside)
+
+    def _read_entries(self) -> list[BundleEntry]:
+        def read() -> list[BundleEntry]:
+            return list(self.store.read_entries(self.digest))
+
+        return self.fetcher(read) if self.fetcher else read()
+
+    def _stream_to(
+        self, destination: str, entries: Sequence[BundleEntry], inside: ContainerView
+    ) -> Iterator[bytes]:
+        if self.fetcher:
+            self.fetcher(partial(self._check_chunks, entries))
+        return stream_bundle_archive(self.store, self.digest, destination, inside, entries, own=self.own)
+
+    def _check_chunks(self, entries: Sequence[BundleEntry]) -> None:
+        progress = ByteProgress("checking files", self.report)
+        for chunk, _ in iter_chunk_sizes(entries):
+            progress.add(len(self.store.read(chunk)))
+
+    def _locate(self, mount_point: str) -> tuple[bytes, ...]:
+        """Return the path of a mount point inside the upload. It is empty if the mount point is not below `path`."""
+        point, top = (PurePosixPath(posixpath.normpath(path)) for path in (mount_point, self.path))
+        return tuple(map(os.fsencode, point.relative_to(top).parts)) if top in point.parents else ()
+
+
+def find_uploaded_files(uploads: Sequence[CopiedUpload], mount: Mount) -> ArchiveFactory | None:
+    """Return the archive for a new volume from the last of the uploads that has a folder at its place."""
+    upload = next((upload for upload in reversed(uploads) if upload.has_folder_at(mount)), None)
+    return partial(upload.stream_volume_archive, mount) if upload else None

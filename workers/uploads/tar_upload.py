@@ -16,7 +16,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.formats.archives import BUFFER_BYTES, open_chunk_stream
 from deployments.formats.bundle import Bundle
 from deployments.formats.entries import ROOT, BundleEntry, InvalidBundleError
-from deployments.uploads.archive_credentials import list_archive_credentials
+from deployments.uploads.committed_folder import list_archive_credentials
 from workers.uploads.store import BundleStore
 from workers.volumes.bundle_builder import BundleBuilder, normalize_entry_path
 

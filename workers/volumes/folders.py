@@ -1,4 +1,4 @@
-"""Manages the folders of volumes. They are below the home, in one folder for each owner.
+"""Manages the folders of volumes, one below the home for each owner, and finds the engine's socket for mounts.
 
     DMS_HOME/work/volumes/<hash of the owner's DID>/<name>
 
@@ -15,13 +15,13 @@ import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import psutil
 
 from capabilities.rules.file_locks import hold_file_lock_when_free
 from deployments.formats.bundle import FILES_VOLUME, MANAGED_VOLUMES
-from deployments.rules.host_paths import is_engine_socket
+from deployments.rules.host_paths import exposes_engine_socket, is_engine_socket
 from node.allowances.rules import (
     DOCKER_SOCKET,
     HOST_PATHS,
@@ -32,15 +32,19 @@ from node.allowances.rules import (
 from node.storage.rules import UPLOADS
 from node.volumes.person_keys import derive_keeper_folder
 from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
+from workers.docker.engine import Engine, list_engine_addresses
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import Mount
-from workers.volumes.engine_socket import contains_engine_socket, resolve_engine_socket
 lazy from node.storage.services import drop_stored_group
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
 # The Dockerfile sets this variable.
 IN_CONTAINER = "DMS_IN_CONTAINER"
 LOCK_RETRY_S = 0.05
+
+UNIX: Final = "unix://"
+# A site in containers sees the socket at the usual path. This variable has the path on the machine.
+SOCKET_VARIABLE: Final = "DMS_ENGINE_SOCKET"
 
 
 def get_owner_folder(home: Path, owner_did: str) -> Path:
@@ -372,3 +376,31 @@ def _validate_destination(text: str) -> str:
     if is_reserved_mount_path(path):
         raise ExecutorError(Cause.CONFINEMENT, f"mount_destination {text!r} is reserved; mount it elsewhere")
     return path
+
+
+def resolve_engine_socket() -> Path:
+    """Return the path on the machine of the socket that the node uses. ExecutorError if the engine has none."""
+    if configured := os.environ.get(SOCKET_VARIABLE):
+        return Path(configured)
+    address = os.environ.get("DOCKER_HOST")
+    if not address:
+        engine = Engine()
+        engine.client().close()  # of several engines, the node uses the first that answers
+        address = engine.address
+    if not address.startswith(UNIX):
+        detail = "this machine reaches its container engine over the network, so it has no socket to mount"
+        raise ExecutorError(Cause.START_FAILED, f"{detail}; give the workload a DOCKER_HOST of its own")
+    return Path(address.removeprefix(UNIX))
+
+
+def contains_engine_socket(path: Path) -> bool:
+    """Say whether a resolved path is an engine's socket or a folder above one, also if the engine is stopped."""
+    local = [
+        address.removeprefix(UNIX)
+        for address in list_engine_addresses(os.environ, os.getuid())
+        if address.startswith(UNIX)
+    ]
+    sockets = [Path(socket_path) for socket_path in (*local, os.environ.get(SOCKET_VARIABLE)) if socket_path]
+    return exposes_engine_socket(str(path)) or any(
+        socket_path.resolve().is_relative_to(path) for socket_path in sockets
+    )

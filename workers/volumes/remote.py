@@ -10,7 +10,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.models import Transfer
 from deployments.remote.services.routing import route_to_site
 from deployments.rules.states import TransferState
-from deployments.volumes import site_messages
+from deployments.volumes import messages
 from deployments.volumes.site_services import sync_remote_volumes
 from node.actors.rules.validation_errors import describe_first_error
 from node.models import Peer, Volume
@@ -23,11 +23,11 @@ PARTS_MAX: Final = 40
 
 def delete_remote_volume(peer: Peer, volume: Volume) -> None:
     """Have a site delete a volume, and then delete its row. Raise Refusal if the site has not done it."""
-    request = site_messages.StoredName(peer=volume.node.peer_id, name=volume.stored_as)
+    request = messages.StoredName(peer=volume.node.peer_id, name=volume.stored_as)
     try:
         invoke_peer(
             build_peer_destination(peer),
-            site_messages.DELETE,
+            messages.DELETE,
             request.wire(),
             timeout_s=NUMBERS.part_ask_timeout_s,
             rounds=1,
@@ -46,17 +46,17 @@ def list_remote_volumes_to_delete(peer: Peer) -> list[Volume]:
 def sync_remote_volume_list(peer: Peer) -> None:
     """Ask a site for its list of this site's volumes, and store what it says. Raise Refusal if it does not answer."""
     requested_at, after = timezone.now(), 0
-    volumes: list[site_messages.StoredVolume] = []
+    volumes: list[messages.StoredVolume] = []
     for _ in range(PARTS_MAX):
         response = invoke_peer(
             build_peer_destination(peer),
-            site_messages.LIST,
+            messages.LIST,
             {"After": after},
             timeout_s=NUMBERS.part_ask_timeout_s,
             rounds=1,
         )
         try:
-            part = site_messages.StoredList.model_validate(response.payload)
+            part = messages.StoredList.model_validate(response.payload)
         except ValidationError as error:
             problem = describe_first_error(error, "the list")
             raise Refusal("bad_answer", f"its list of volumes cannot be used: {problem}"[:500]) from None
@@ -66,12 +66,12 @@ def sync_remote_volume_list(peer: Peer) -> None:
     sync_remote_volumes(peer.did, volumes, requested_at, whole=not after)
 
 
-def open_remote_volume_copy(transfer: Transfer, request: site_messages.ReceiveRequest) -> bool:
+def open_remote_volume_copy(transfer: Transfer, request: messages.ReceiveRequest) -> bool:
     """Have another site take the copy of a transfer. Return whether it has already become a volume there."""
-    response = route_to_site(transfer.target.site, site_messages.RECEIVE, request.wire())
+    response = route_to_site(transfer.target.site, messages.RECEIVE, request.wire())
     return transfer.state == TransferState.FINISHING and response.payload.get("Whole") is True
 
 
-def commit_remote_volume_copy(transfer: Transfer, request: site_messages.ReceiveRequest) -> None:
+def commit_remote_volume_copy(transfer: Transfer, request: messages.ReceiveRequest) -> None:
     """Have another site make a whole copy a volume."""
-    route_to_site(transfer.target.site, site_messages.KEEP, request.wire())
+    route_to_site(transfer.target.site, messages.KEEP, request.wire())

@@ -10,8 +10,7 @@ from dataclasses import dataclass, field
 from threading import Lock
 from typing import Any
 
-from capabilities.anchor.rules.agreements import NO_AGREEMENTS, Agreements
-from capabilities.anchor.rules.anchors import Anchors
+from capabilities.anchor.rules.anchors import NO_AGREEMENTS, Agreements, Anchors
 from capabilities.anchor.rules.issuance import TokenIssuer
 from capabilities.rules.cache import LruCache
 from capabilities.token.rules.chains import (

@@ -7,7 +7,7 @@ DID's token chains, because only that node knows whom else it trusts.
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from capabilities.anchor.rules.agreements import AnchorScope
+from capabilities.anchor.rules.anchors import AnchorScope
 from capabilities.anchor.rules.context import CapabilityContext, decide_access
 from capabilities.rules.product import DMS
 from capabilities.token.rules.chains import (

@@ -1,11 +1,14 @@
-"""The border between a site and a node: what the site wants of an instance, and what the node reports. Plain data."""
+"""What the site wants of an instance, how long its stop may take, and what the node reports about it."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.supplies import Holder
+from deployments.ensemble.model import AllocationSpec, AllocationType
+from deployments.ensemble.workload.model import GRACE_MAX_S
 from deployments.rules.failures import Cause
 from deployments.rules.progress import ProgressKind
 from deployments.scripts.pins import Pins
@@ -109,3 +112,12 @@ class ReportReceipt:
 
     stored: bool
     refusal: str = ""
+
+
+def resolve_stop_timeout_s(spec: AllocationSpec) -> float:
+    """Return the declared stop timeout, or else the default, which is longer for a job with results."""
+    if spec.workload.stop_grace_period is not None:
+        return min(spec.workload.stop_grace_period / 1e9, GRACE_MAX_S)
+    if spec.type == AllocationType.TASK and spec.results and not spec.workload.is_from_compose_file:
+        return NUMBERS.job_stop_grace_s
+    return NUMBERS.allocation_stop_grace_s

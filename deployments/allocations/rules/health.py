@@ -1,4 +1,4 @@
-"""The health of an allocation: the state machine of its checks, and which answers count as good.
+"""The health of an allocation: the state machine of its checks, and the ports to wait for if it has none.
 
     starting   no check has passed yet; checks are frequent, so that allocations that wait for this one start soon
     healthy    the last check passed, or fewer than `retries` in a row have failed since
@@ -7,22 +7,32 @@
 In state `starting`, a failed check counts at most once in an interval, and only after the start period, so that the
 frequent checks do not use up the retries. In every state, a check that passes makes the allocation healthy and resets
 the count.
+
+A port is written as Docker does: `80/tcp`.
 """
 
 import zlib
-from collections.abc import Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from capabilities.config.numbers import NUMBERS
 from deployments.ensemble.model import IMAGE, KEEP, HealthcheckSpec
 from deployments.ensemble.model import NONE as OFF
+from deployments.rules.ports import PortBinding
 from deployments.rules.states import HealthState
 
 UNREADY: Final[frozenset[str]] = frozenset({HealthState.STARTING, HealthState.UNHEALTHY})
 EXCERPT_LENGTH: Final = 80
 STARTING_DIVISOR: Final = 10.0  # while starting, checks may take at most a tenth of the time
 _NS: Final = 1e9
+
+ANY_PORT: Final = "a port"
+# It stands for the ports of a service whose other copies are on other machines.
+UNKNOWN: Final = "unknown"
+# The states of sockets that wait for others: a listening one of TCP, and one of UDP that is not connected.
+LISTENING_STATES: Final = {"0A": "tcp", "07": "udp"}
+LOOPBACK_V6: Final = "00000000000000000000000001000000"
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,3 +202,42 @@ def format_response_excerpt(text: bytes) -> str:
 def format_check_duration(seconds: float) -> str:
     """Return a duration as text, in milliseconds if it is below 10 s."""
     return f"{max(0.0, seconds) * 1000:.0f} ms" if seconds < 10 else f"{seconds:.1f} s"
+
+
+def parse_open_ports(table: str) -> frozenset[str]:
+    """Return the ports that others can reach, from the kernel's tables of sockets (`/proc/net/tcp` and so on)."""
+    ports = set()
+    for columns in (line.split() for line in table.splitlines()):
+        if len(columns) > 3 and columns[3] in LISTENING_STATES:
+            address, _, port = columns[1].partition(":")
+            # The words of an address are in the processor's order, so that of the loopback ends with 127.
+            if not address.endswith("7F") and address != LOOPBACK_V6:
+                ports.add(f"{int(port, 16)}/{LISTENING_STATES[columns[3]]}")
+    return frozenset(ports)
+
+
+def list_private_ports(bindings: Iterable[PortBinding]) -> set[str]:
+    """Return the ports to which public ones lead."""
+    return {f"{port.private}/{port.protocol}" for port in bindings}
+
+
+def describe_awaited_port(
+    now_open: Collection[str],
+    *,
+    public: Collection[str],
+    exposed: Collection[str],
+    predecessor_ports: Collection[str],
+    public_before: Collection[str],
+) -> str:
+    """Return what an instance has yet to open: `port 80/tcp`, `ANY_PORT`, or "" for nothing.
+
+    Images and compose files name ports that nothing opens, so a port that its predecessor left closed does not count.
+    If the predecessor had only ports that nothing names, the successor may have others.
+    """
+    wanted = {port for port in public if port not in public_before}
+    wanted |= {port for port in (*public, *exposed) if port in predecessor_ports}
+    if closed := sorted(port for port in wanted if port not in now_open):
+        return f"port {closed[0]}"
+    served, serves = (any(port.endswith("/tcp") for port in ports) for ports in (predecessor_ports, now_open))
+    served |= UNKNOWN in predecessor_ports and bool(exposed)
+    return ANY_PORT if served and not serves and not wanted else ""

@@ -1,4 +1,4 @@
-"""Decides which containers stay after their end. `node.machines.services.kept_containers` counts their bytes."""
+"""Decides which containers stay after their end. `node.machines.services.disk_usage` counts their bytes."""
 
 from collections.abc import Collection, Iterable
 from datetime import timedelta
@@ -18,7 +18,7 @@ from deployments.rules import states
 from deployments.rules.failures import Cause
 from deployments.rules.limits import compute_resource_limits
 from node.machines.rules.quantities import format_byte_size
-from node.machines.services.kept_containers import sum_kept_container_bytes
+from node.machines.services.disk_usage import sum_kept_container_bytes
 from node.selectors import find_onboarded_resources
 
 TOO_LARGE = "kept_files_too_large"

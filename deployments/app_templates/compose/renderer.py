@@ -23,7 +23,7 @@ from deployments.app_templates.compose.variables import (
     scan_template_variables,
 )
 from deployments.app_templates.rules import Kind, Template, build_value_refusal, render_field_value
-from deployments.compose.project import name as project_name
+from deployments.compose.project import variables as project_name
 from deployments.compose.project.interpolation import (
     InterpolationError,
     interpolate,

@@ -18,7 +18,7 @@ from deployments.app_templates.rules import TemplateField
 from deployments.compose.environment import read_environment_entries
 from deployments.compose.naming import derive_allocation_name
 from deployments.compose.notes import ComposeSection, TranslationNotes
-from deployments.compose.project import name as project_name
+from deployments.compose.project import variables as project_name
 from deployments.compose.project.interpolation import VariableUse, iter_variable_uses
 from deployments.ensemble.limits import TEMPLATE_VARIABLES
 from deployments.ensemble.names import VARIABLE

@@ -9,7 +9,7 @@ from deployments.arrays.rules.progress import format_task_counts
 from deployments.models import Array
 from deployments.rules.outcomes import Outcome
 from deployments.rules.states import ArrayState, Status
-from node.pages.rules.meters import MeterSegment
+from node.pages.rules.charts import MeterSegment
 
 # The state that a deployment would have in its place. Lists filter, count and sort both by it.
 ARRAY_DISPLAY_STATE: Final = Case(

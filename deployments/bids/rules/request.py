@@ -1,4 +1,4 @@
-"""The bid request: made from an ensemble, written for other sites, and read from them."""
+"""The bid request: made from an ensemble, written for other sites, read from them, and matched to a location."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -28,14 +28,15 @@ from deployments.rules.cuda import (
     find_max_compute_capability,
     find_min_compute_capability,
 )
+from deployments.rules.demand import compute_max_duration_s
 from deployments.rules.images import FETCH
-from deployments.rules.runtime import compute_max_duration_s
 from deployments.scripts.frameworks import Framework
 from node.allowances.rules import UNNAMED, WITH_PATH, parse_allowance_name
 from node.machines.rules.engines import LINKS, SUBPATHS
 from node.machines.rules.gpus import NVIDIA, parse_version
 from node.machines.rules.resources import Resources, sum_resource_amounts
 from node.machines.rules.succession import ANYBODY, Claimant
+from node.profile.rules.location import normalize_continent
 from node.profile.rules.money import InvalidSettingError, Money
 
 NODES_MAX = 1_000
@@ -81,6 +82,8 @@ FEATURES: Final = WORKLOAD_FEATURES | {
     *(RESULTS, DOWNLOADS, BUILD_SECRETS, STANDBY, WAIT_FOR, MOUNT_OPTIONS, EGRESS, PRIVATE_NETWORK, GROUP),
     *(DATASETS, FETCH_IMAGE, EGRESS_INTERNET, GPU_MINIMUMS, CHECKPOINT, KEEP_CHANGES, SUPERSEDED),
 }
+
+PLACE_PARTS: Final = ("continent", "country", "city")
 
 
 def explain_unknown_feature(reason: Mapping[str, object], machine: str) -> Mapping[str, object]:
@@ -509,3 +512,25 @@ def _build_requested_node(
         abilities=tuple(ability for item in allocations.values() for ability in _iter_engine_abilities(item)),
         features=common.union(_iter_features(spec, allocations.values())),
     )
+
+
+def is_at_location(place: Mapping[str, str], rule: Mapping[str, object]) -> bool:
+    """Say whether a place is known to have all that a rule names."""
+    return all(
+        place.get(key, "").lower() == _normalize_part(key, value).lower()
+        for key, value in rule.items()
+        if value
+    )
+
+
+def may_be_rejected(place: Mapping[str, str], rules: Iterable[Mapping[str, object]]) -> bool:
+    """Say whether one of the rules names the place, or would if more were known about it."""
+    unknown = {part for part in PLACE_PARTS if not place.get(part)}
+    return any(
+        is_at_location(place, {key: value for key, value in rule.items() if key not in unknown})
+        for rule in rules
+    )
+
+
+def _normalize_part(key: str, value: object) -> str:
+    return normalize_continent(str(value)) if key == "continent" else str(value)

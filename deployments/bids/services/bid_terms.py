@@ -1,4 +1,9 @@
-"""The bid terms of this site's nodes: price, load, speed, and the fraction of the node that is requested."""
+"""The terms of this site's bids (price, load, speed, requested fraction), and the resources reserved for them.
+
+This is lockCapability of the original, for bids. A lock is a line of the ledger like a commit, so it is counted and
+shown in the same way. It ends when the bid is committed, when the orchestrator asks for the same ensemble again, or
+when it expires.
+"""
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
@@ -12,24 +17,27 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.key.custody import node_key
+from capabilities.models import Identity
 from capabilities.rules.hosts import is_loopback_host
+from capabilities.rules.refusal import Reason
 from capabilities.rules.snapshot import read_in_groups
 from deployments.bids.rules.request import RequestedNode
 from deployments.bids.rules.signed import BidTerms, GpuKind, sign_bid, sign_refusal
-from deployments.bids.services.locks import get_bid_lock_s
 from deployments.costs.rules.tariff import compute_contract_hour_price
 from deployments.ensemble.workload.virtual_machine import KVM
-from deployments.models import Contract
+from deployments.models import BidRequest, Contract
 from deployments.rules.container_rights import ContainerRights
 from deployments.rules.reasons import ReasonLine
-from node.hosts.rules.lease import get_own_leader_term
+from node.hosts.rules import get_own_leader_term
 from node.machines.rules.executors import get_abilities
 from node.machines.rules.gpu_state import GpuState, GpuStatus
 from node.machines.rules.gpus import GpuTraits
 from node.machines.rules.ledger import UNITS
-from node.machines.rules.resources import Resources, sum_resource_amounts
+from node.machines.rules.resources import Resources, ShortageError, sum_resource_amounts
+from node.machines.rules.succession import NO_PREDECESSORS, Predecessors
 from node.machines.services.capacity import SpareCapacity
-from node.models import BenchmarkRun, Node
+from node.machines.services.ledger import LedgerItem, commit, lock_all_ledgers, release_reservations
+from node.models import BenchmarkRun, Node, Reservation
 from node.peers.rules.multiaddr import is_multiaddr
 from node.peers.services.peers import list_advertised_addresses
 from node.profile.rules.money import Rates
@@ -42,6 +50,9 @@ PORTS = "ports"
 GPU_NODES = "gpu nodes"
 # Result of one core of an ordinary machine in sysbench's test of prime numbers, in events per second.
 COMMON_CORE = 1_000.0
+
+# The id of an allocation begins with its ensemble's id, so it never begins like this.
+PREFIX = "bid:"
 
 
 class Bidder:
@@ -223,3 +234,54 @@ def _read_core_speeds(nodes: Sequence[Node]) -> list[float | None]:
 
 _read_load = read_in_groups(_read_loads)
 _read_core_speed = read_in_groups(_read_core_speeds)
+
+
+def get_bid_lock_s(node: Node) -> float | None:
+    """Return for how many seconds the node reserves resources for its bids; None when it reserves nothing."""
+    value = node.preferences.get("lock_bids")
+    return float(value) if value else None
+
+
+def reserve_for_bid(
+    node: Node,
+    request: BidRequest,
+    requested_nodes: Sequence[RequestedNode],
+    owner: Identity,
+    now: datetime,
+    predecessors: Predecessors = NO_PREDECESSORS,
+) -> tuple[Reason, ...]:
+    """Reserve what these ensemble nodes need, or nothing; return the reasons if it is not free."""
+    locked_s = get_bid_lock_s(node)
+    if locked_s is None or not requested_nodes:
+        return ()
+    items = []
+    for requested_node in requested_nodes:
+        name = f"{PREFIX}{request.ensemble_id}:{request.round}:{node.pk}:{requested_node.name}"
+        for number, part in enumerate(requested_node.parts):
+            ports, dynamic = (
+                (tuple(requested_node.static_ports), requested_node.dynamic_ports) if number == 0 else ((), 0)
+            )
+            items.append(LedgerItem(f"{name}:{number}", part, ports, dynamic))
+    try:
+        commit(
+            node,
+            deployment_id=request.ensemble_id,
+            owner=owner,
+            items=items,
+            expires_at=now + timedelta(seconds=locked_s),
+            predecessors=predecessors,
+        )
+    except ShortageError as shortage:
+        return shortage.reasons
+    return ()
+
+
+def release_bid_reservations(owner: Identity, ensemble_id: str) -> None:
+    """Release what is reserved for an orchestrator's bids for this ensemble. Call it before new promises to them."""
+    rows = Reservation.objects.filter(
+        owner=owner, deployment_id=ensemble_id, allocation_id__startswith=PREFIX
+    )
+    if rows.exists() or Node.objects.filter(preferences__has_key="lock_bids").exists():
+        lock_all_ledgers()  # before their lines, or this could deadlock with a commit
+    if ids := list(rows.values_list("allocation_id", flat=True)):
+        release_reservations(ids)

@@ -1,45 +1,60 @@
-"""The decision of each of this site's nodes: bid for an ensemble node, or refuse it with every reason.
+"""Whether each node of this site bids or refuses, by capacity and preferences, and what it could run instead.
 
 Bids, plans and the queue all use `offers`, so they cannot disagree. A node checks the ensemble nodes in order and
 counts those that it bids for, so all of them fit on it together.
+
+`owner_percent` is checked for a bid, and not again at its commit. So two deployments that start at the same time can
+exceed it together.
+
+Two nodes with room for one of two equal ensemble nodes would both bid for the first and refuse the second. So each node
+bids for both, and its bids say how much it has for all of them; the placement then keeps within that.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any
+
+from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason
 from capabilities.selectors import get_site_identity
-from deployments.bids.rules.location import is_at_location, may_be_rejected
 from deployments.bids.rules.request import (
     RequestedEnsemble,
     RequestedNode,
     derive_bid_resources,
+    is_at_location,
+    may_be_rejected,
     sum_node_resources,
     to_ledger_resources,
 )
-from deployments.bids.services.preferences import OwnerPreferences
+from deployments.costs.services.coverage import ContractCoverage
 from deployments.ensemble.model import EGRESS, Ensemble
 from deployments.ensemble.unsupported_fields import UNSUPPORTED_VOLUME_TYPES
 from deployments.ensemble.workload.options import parse_platform_architecture
 from deployments.ensemble.workload.virtual_machine import ALONE, KVM, UEFI
+from deployments.lending.pauses import find_refusal_reason, list_pauses_for_owner
 from deployments.rules.confinement import explain_missing_allowances
 from deployments.rules.cuda import explain_unusable_gpus
-from deployments.rules.demand import Demand
+from deployments.rules.demand import Demand, compute_max_duration_s
 from deployments.rules.reasons import TRANSIENT, VOLUME_HERE, ReasonLine, build_reason_line
-from deployments.rules.runtime import compute_max_duration_s
 from node.allowances.services import build_allowance_hint, load_allowance_names
 from node.firewall.decline_reasons import list_firewall_decline_reasons
 from node.machines.rules.engines import ENGINE_LIMITATIONS
 from node.machines.rules.executors import get_abilities
 from node.machines.rules.hardware import UsageDocument
+from node.machines.rules.resources import Resources, sum_resource_amounts
+from node.machines.services.balance import build_ledger_account
 from node.machines.services.capacity import CapacityChecker
+from node.machines.services.disk_usage import sum_kept_container_bytes
 from node.machines.services.ledger import NOBODY_AHEAD, QueueAhead
-from node.models import Node
+from node.models import Node, Reservation
 from node.peers.selectors.names import get_site_name
+from node.profile.rules.preferences import WorkRequestFacts, compare
 from node.profile.services import describe_location_source, place_of
+from node.selectors import find_onboarded_resources
+from node.volumes.services import sum_settled_volume_bytes
 
 __all__ = [
     "compute_demand",
@@ -48,6 +63,10 @@ __all__ = [
     "sum_node_resources",
     "offers",
 ]
+
+# Checks on amounts that a bid states as free.
+CAPACITY_CHECKS = frozenset({"cpu", "ram", "disk", "machine.ram", "machine.disk", "ports"})
+GPU_CHECKS = frozenset({"gpus"})
 
 
 def compute_demand(ensemble: Ensemble) -> Demand:
@@ -298,3 +317,142 @@ def list_location_mismatches(node: Node, name: str, constraint: Mapping[str, Any
             )
         ]
     return []
+
+
+class OwnerPreferences:
+    """Checks ensemble nodes of one orchestrator against the preferences of a node's owner; reads the database once."""
+
+    def __init__(
+        self, node: Node, owner: Identity, requested: RequestedEnsemble, *, empty: bool = False
+    ) -> None:
+        """With `empty`, check as if nothing ran on the node, and for any time of day."""
+        self._node, self._empty, self._taken = node, empty, Resources()
+        self._cover = ContractCoverage.for_request(owner, requested.contracts, timezone.now())
+        self._giving_way = requested.claimant.predecessors
+        self._pauses = [] if empty else list_pauses_for_owner(owner, timezone.now())
+        if node.preferences:
+            used = []
+            if not empty:
+                account = build_ledger_account(
+                    Reservation.objects.filter(node=node, owner=owner), timezone.now()
+                )
+                used.append(account.filter_concurrent(requested.claimant).compute_peak_held())
+                used.append(
+                    Resources(
+                        disk_bytes=sum_settled_volume_bytes(node, owner)
+                        + sum_kept_container_bytes(node, owner=owner)
+                    )
+                )
+            self._facts = WorkRequestFacts(
+                owner=owner.did,
+                executors=frozenset(),
+                needed=Resources(),
+                held=sum_resource_amounts(used),
+                onboarded=find_onboarded_resources(node) or Resources(),
+                offered=requested.price,
+                foreign=owner.kind == Identity.Kind.PEER,
+                under_contract=bool(self._cover.contract or self._cover.against),
+                now=timezone.now(),
+            )
+
+    def list_refusal_reasons(self, requested_node: RequestedNode) -> tuple[Reason, ...]:
+        """Return every preference and contract that excludes this ensemble node beside those taken before it."""
+        pinned = requested_node.peer == self._node.peer_id
+        needs_gpu = any(part.gpus for part in requested_node.parts)
+        paused = find_refusal_reason(self._pauses, self._node, timezone.now(), needs_gpu=needs_gpu)
+        reasons = (
+            *filter(None, [paused]),
+            *self._cover.list_refusal_reasons(
+                requested_node.parts, self._giving_way, pinned=pinned, empty=self._empty
+            ),
+        )
+        if not self._node.preferences:
+            return reasons
+        executors = frozenset(name for name, _ in requested_node.executors)
+        facts = replace(
+            self._facts,
+            needed=sum_resource_amounts([self._taken, *requested_node.parts]),
+            executors=executors,
+        )
+        return (*reasons, *compare(self._node.preferences, facts, passing=not self._empty))
+
+    def take(self, requested_node: RequestedNode) -> None:
+        """Count an ensemble node as taken, for the checks that follow."""
+        self._cover.take(requested_node.parts)
+        if self._node.preferences:
+            self._taken = sum_resource_amounts([self._taken, *requested_node.parts])
+
+
+@dataclass(frozen=True, slots=True)
+class Alternatives:
+    """Ensemble nodes that a node bids for although they do not fit beside the others that it bids for.
+
+    `gpu_nodes` is the number of ensemble nodes with GPUs that fit together; None means all.
+    """
+
+    names: frozenset[str] = frozenset()
+    gpu_nodes: int | None = None
+
+
+def compute_alternatives(
+    node: Node,
+    requested: RequestedEnsemble,
+    usage: UsageDocument | None,
+    reasons_by_node: Mapping[str, Sequence[ReasonLine]],
+    *,
+    owner: Identity,
+    ahead: QueueAhead = NOBODY_AHEAD,
+) -> Alternatives:
+    """Return those ensemble nodes refused in `reasons_by_node` (from `bidding.offers`) that the node could run instead.
+
+    These are the ones that lack only cores, memory, disk, ports or GPUs beside the others. If the ensemble nodes need
+    different GPUs, the GPUs have to suffice for all bids together, as do the owner's preferences always. A node that
+    reserves resources for its bids (`lock_bids`) offers no alternatives.
+    """
+    if (
+        node.preferences.get("lock_bids")
+        or all(reasons_by_node.values())
+        or not any(reasons_by_node.values())
+    ):
+        return Alternatives()
+    same_gpus = (
+        len(
+            {
+                _list_requested_gpus(requested_node)
+                for requested_node in requested.nodes
+                if any(_list_requested_gpus(requested_node))
+            }
+        )
+        == 1
+    )
+    capacity_checks = CAPACITY_CHECKS | GPU_CHECKS if same_gpus else CAPACITY_CHECKS
+    names, lacks_gpus = set(), False
+    fitting = CapacityChecker(node, usage, ahead=ahead, claimant=requested.claimant)
+    preferences = OwnerPreferences(node, owner, requested)
+    for requested_node in requested.for_node(node.pk).nodes:
+        if refused := {reason["check"] for reason in reasons_by_node[requested_node.name]}:
+            if not refused <= capacity_checks:
+                continue
+            if preferences.list_refusal_reasons(requested_node) or fitting.list_shortages(
+                requested_node.parts,
+                requested_node.static_ports,
+                requested_node.dynamic_ports,
+                own=requested_node.own,
+                asker=owner,
+            ):
+                continue
+            names.add(requested_node.name)
+            lacks_gpus |= bool(refused & GPU_CHECKS)
+        preferences.take(requested_node)
+        if not same_gpus:
+            fitting.deduct_demands([Resources(gpus=part.gpus) for part in requested_node.parts if part.gpus])
+    fits = sum(
+        1
+        for requested_node in requested.nodes
+        if not reasons_by_node[requested_node.name] and any(_list_requested_gpus(requested_node))
+    )
+    return Alternatives(frozenset(names), fits if lacks_gpus else None)
+
+
+def _list_requested_gpus(requested_node: RequestedNode) -> tuple[Any, ...]:
+    return tuple(part.gpus for part in requested_node.parts)

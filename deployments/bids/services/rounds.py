@@ -1,13 +1,14 @@
-"""Bidding rounds: open one with the bids of this site's nodes, add those of other sites, and close it."""
+"""Bidding rounds: open one, wait for the bids of other sites, close it, and find the largest known offer."""
 
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Collection, Mapping
+from concurrent.futures import FIRST_COMPLETED, Future, wait
 from datetime import datetime, timedelta
 from types import MappingProxyType
-from typing import Any
+from typing import Any, Final
 
 from django.db import transaction
-from django.db.models import Q, QuerySet
+from django.db.models import Max, Q, QuerySet
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
@@ -15,18 +16,16 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.snapshot import read_once
 from deployments.allowances.rights import resolve_container_rights
-from deployments.bids.rules.location import may_be_rejected
 from deployments.bids.rules.request import (
     RequestedEnsemble,
     explain_unknown_feature,
+    may_be_rejected,
     parse_contract_dids,
 )
-from deployments.bids.rules.signed import parse_bid_response, refuse_unusable_gpus
-from deployments.bids.services.alternatives import compute_alternatives
-from deployments.bids.services.bid_terms import Bidder, resolve_public_hosts
-from deployments.bids.services.bidding import offers
-from deployments.bids.services.job_packages import list_node_frameworks
-from deployments.bids.services.locks import reserve_for_bid
+from deployments.bids.rules.signed import BidTerms, parse_bid_response, refuse_unusable_gpus
+from deployments.bids.services.bid_terms import Bidder, reserve_for_bid, resolve_public_hosts
+from deployments.bids.services.bidding import compute_alternatives, offers
+from deployments.bids.services.constraints import list_node_frameworks
 from deployments.bids.services.predecessors import build_replacement_fields
 from deployments.bids.services.shortlist import (
     compute_bid_limit,
@@ -44,14 +43,17 @@ from deployments.rules.reasons import ReasonLine, build_reason_line, fill_reason
 from deployments.statements.groups import format_group_names
 from deployments.versions.selectors import load_version_ensemble
 from node.machines.rules.hardware import UsageDocument
+from node.machines.rules.resources import Resources
 from node.machines.services.capacity import CapacityChecker
 from node.machines.services.hardware import usage_of
 from node.machines.services.ledger import NOBODY_AHEAD, QueueAhead
-from node.models import Node, Peer
+from node.models import Node, Onboarding, Peer
 from node.outside import OUTSIDE
+from node.peers.rules.multiaddr import is_endpoint_address
 from node.peers.selectors.agreements import has_portable_delegation, list_sites_allowing
 from node.peers.selectors.machines import map_peer_signing_keys
 from node.peers.selectors.names import SiteNames, get_site_name
+from node.peers.services.endpoint import read_endpoint_status
 from node.peers.services.host import is_p2p_host_up
 from node.peers.services.remote_nodes import upsert_remote_node
 from node.profile.rules.money import parse_money_or_none
@@ -62,6 +64,11 @@ COLLECT = "workers.tasks.rounds.collect"
 EXCLUDED = "the deployment excludes it"
 OWN_MACHINES = "`failure_recovery: restore` works only on the machines of this site"
 PLACING_STATUSES = (states.PREPARING, states.UPDATING)
+
+# How often the endpoint is asked which machines have fallen silent.
+CHECK_S: Final = 0.05
+BID_LATE: Final = "it has not answered in time"
+BID_OFFLINE: Final = "it is offline"
 
 
 def open_round(
@@ -509,3 +516,54 @@ def describe_unanswered_sites(reasons_by_site: Mapping[str, str]) -> list[Reason
         )
         for did, text in reasons_by_site.items()
     ]
+
+
+def wait_for_responses[Response](
+    futures: Mapping[Peer, Future[Response]], deadline: float, has_sufficient_bids: Callable[[], bool]
+) -> set[Peer]:
+    """Wait until all sites have answered, or until `deadline`. Return the offline sites that were not awaited.
+
+    Once the bids suffice, a slow site is awaited only for a while, and an offline one not at all.
+    """
+    started_at = last_response_at = time.monotonic()
+    pending, is_checked = dict(futures), False
+    while pending and (now := time.monotonic()) < deadline:
+        offline = _list_offline_sites(pending)
+        response_count, slow_count = len(futures) - len(pending), len(pending) - len(offline)
+        # Wait longer when all sites are slow.
+        is_quiet = now - last_response_at >= max(NUMBERS.bid_quiet_s, last_response_at - started_at)
+        if not is_checked and (not slow_count or (is_quiet and response_count >= slow_count)):
+            if has_sufficient_bids():
+                return offline
+            is_checked = True
+        if wait(pending.values(), CHECK_S, FIRST_COMPLETED).done:
+            pending = {peer: future for peer, future in pending.items() if not future.done()}
+            last_response_at, is_checked = time.monotonic(), False
+    return set()
+
+
+def _list_offline_sites(peers: Collection[Peer]) -> set[Peer]:
+    """Return the sites that will not answer. An iroh connection shows that sooner than a failed message does."""
+    offline = {peer for peer in peers if peer.state == "unreachable"}
+    if tunnelled := [peer for peer in peers if is_endpoint_address(peer.used_address)]:
+        status = read_endpoint_status()
+        offline -= {peer for peer in tunnelled if peer.endpoint_key in status.connections}
+        offline |= {peer for peer in tunnelled if peer.endpoint_key in status.silent_keys}
+    return offline
+
+
+def load_largest_offer(deployment: Deployment) -> Resources:
+    """Return the largest amounts among this site's offers and the deployment's bids.
+
+    Other sites do not name their offers, only what was free when they bid.
+    """
+    own = Onboarding.objects.filter(node__site="", node__left_at=None).aggregate(
+        ram_bytes=Max("ram_bytes", default=0), disk_bytes=Max("disk_bytes", default=0)
+    )
+    bids = Bid.objects.filter(request__deployment=deployment).exclude(node__site="")
+    documents = bids.exclude(verdict=Bid.Verdict.REFUSED).values_list("bid", flat=True)
+    amounts = [own, *(BidTerms.parse(document.get("Terms") or {}).free for document in documents)]
+    return Resources(
+        ram_bytes=max(amount.get("ram_bytes", 0) for amount in amounts),
+        disk_bytes=max(amount.get("disk_bytes", 0) for amount in amounts),
+    )

@@ -9,15 +9,21 @@ from capabilities.config.numbers import NUMBERS, Numbers
 from deployments.compose.notes import EXTENSION_KEY, ComposeSection, TranslationNotes
 from deployments.compose.project.interpolation import interpolate_tree
 from deployments.compose.project.merge import drop_reset_fields, merge_compose_maps, strip_merge_tags
-from deployments.compose.project.name import ProjectName, resolve_project_name
-from deployments.compose.project.normalization import normalize_pair_values, normalize_project
-from deployments.compose.project.path_patterns import SECTIONS, SERVICE
-from deployments.compose.project.relative_paths import (
+from deployments.compose.project.normalization import (
+    normalize_pair_values,
+    normalize_project,
     rebase_path,
     rebase_project_paths,
     set_default_build_contexts,
 )
-from deployments.compose.project.variables import DOTENV, NamedFile, load_project_variables
+from deployments.compose.project.path_patterns import SECTIONS, SERVICE
+from deployments.compose.project.variables import (
+    DOTENV,
+    NamedFile,
+    ProjectName,
+    load_project_variables,
+    resolve_project_name,
+)
 from deployments.ensemble import limits
 from deployments.ensemble.problems import Problem, ProblemReport, SourcePosition, join_field_path
 from deployments.ensemble.text.loader import load_yaml_documents

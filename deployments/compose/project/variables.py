@@ -1,20 +1,27 @@
-"""The variables with which compose files are read: those of the caller, then those of `.env` files."""
+"""The variables with which compose files are read, from the caller and `.env` files, and the project's name."""
 
+import re
+import unicodedata
 from collections.abc import Mapping as Variables
 from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
 
 from capabilities.config.numbers import NUMBERS
 from deployments.compose.notes import TranslationNotes
 from deployments.compose.project.dotenv import DotenvSyntaxError, read_dotenv, read_raw_env_file
-from deployments.compose.project.interpolation import chain_variables
+from deployments.compose.project.interpolation import InterpolationError, chain_variables, interpolate
 from deployments.ensemble import limits
 from deployments.ensemble.problems import ParserLimitError, ProblemReport, SourcePosition
 from deployments.ensemble.text.source import decode_source
-from deployments.ensemble.text.tree import CHARACTERS_PER_UNIT
+from deployments.ensemble.text.tree import CHARACTERS_PER_UNIT, Mapping, Scalar
 
 DOTENV = ".env"
 # A file's name and its content.
 NamedFile = tuple[str, str | bytes]
+
+VARIABLE = "COMPOSE_PROJECT_NAME"
+_UNFIT = re.compile(r"[^a-z0-9_-]+")
 
 
 def read_variables(
@@ -76,3 +83,33 @@ def load_variables_quietly(files: Sequence[NamedFile], environ: Variables[str, s
         return load_project_variables(files, environ, TranslationNotes())
     except ParserLimitError:
         return environ
+
+
+@dataclass(frozen=True, slots=True)
+class ProjectName:
+    """The name of a project as it is written."""
+
+    written: str
+
+    @property
+    def normalized(self) -> str:
+        """The name as compose shortens it."""
+        return _UNFIT.sub("", self.written.lower()).strip("_-")
+
+    def add_to_variables(self, variables: Variables[str, str]) -> Variables[str, str]:
+        """Return the variables with the one that compose sets to the name."""
+        return chain_variables({VARIABLE: self.normalized}, variables) if self.normalized else variables
+
+
+def resolve_project_name(
+    documents: Sequence[Mapping], variables: Variables[str, str], folder: str
+) -> ProjectName:
+    """Return the name. The documents are as they were read, because their variables may need it."""
+    declared = ""
+    for document in documents:
+        node = document.items.get("name")
+        if isinstance(node, Scalar) and node.value is not None:
+            # The fault is noted when the variables of the whole document are replaced.
+            with suppress(InterpolationError):
+                declared = interpolate(node.text, variables, set())
+    return ProjectName(unicodedata.normalize("NFC", variables.get(VARIABLE) or declared or folder))

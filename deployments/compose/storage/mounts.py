@@ -1,4 +1,4 @@
-"""Translate the volumes of a service: named volumes, folders, and what ensembles lack."""
+"""Translate the volumes of a service: named volumes, folders, the engine's socket, and what ensembles lack."""
 
 import hashlib
 import posixpath
@@ -6,17 +6,16 @@ import re
 from collections.abc import Collection
 from collections.abc import Mapping as MapOf
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Final
 
 from capabilities.rules.product import DMS
 from deployments.compose import compose_fields
+from deployments.compose.allowance_notes import ALLOW
 from deployments.compose.notes import EXTENSION_KEY, ComposeSection, TranslationNotes
 from deployments.compose.project.merge import get_mount_target
-from deployments.compose.storage.engine_socket import record_socket_allowance
 from deployments.compose.storage.files import LocalFiles
 from deployments.compose.storage.mount_syntax import ComposeMount, read_compose_mount
-from deployments.compose.storage.relative_mounts import RelativeMounts, is_file_mount
-from deployments.compose.storage.writable_folders import WritableFolders
+from deployments.compose.storage.relative_mounts import RelativeMounts, WritableFolders, is_file_mount
 from deployments.ensemble.names import VOLUME
 from deployments.ensemble.problems import SourcePosition, join_field_path
 from deployments.ensemble.text.tree import Mapping, Scalar, Sequence, Tree
@@ -24,10 +23,12 @@ from deployments.ensemble.workload.files import FILES
 from deployments.ensemble.workload.model import UNNAMED
 from deployments.ensemble.workload.options import VOLUME_PATH
 from deployments.rules.host_paths import ENGINE_SOCKET, MOUNT_SHARE_ON_HOST, is_engine_socket
-from node.allowances.rules import HOST_PATHS, READ_ONLY
+from node.allowances.rules import DOCKER_SOCKET, HOST_PATHS, READ_ONLY
 
 _INVALID_CHARACTERS = re.compile(r"[^A-Za-z0-9_.-]+")
 TMPFS = "tmpfs"
+
+API_SOCKET_FIELD: Final = "use_api_socket"
 
 
 @dataclass(slots=True)
@@ -334,3 +335,25 @@ def _resolve_source(mount: ComposeMount, sources: VolumeSources) -> str | None:
         needed_allowance=f"{HOST_PATHS} {wanted}",
     )
     return folder
+
+
+def record_socket_allowance(notes: TranslationNotes, path: str, mark: SourcePosition) -> None:
+    """Note that a service needs the allowance for the socket."""
+    message = (
+        "the engine's socket gives the whole machine away, also with :ro: the machine's owner must allow it"
+    )
+    notes.record_difference(path, mark, message, f"{ALLOW}{DOCKER_SOCKET}", needed_allowance=DOCKER_SOCKET)
+
+
+def add_api_socket_mount(service: ComposeSection, volumes: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the volumes of a service, with the socket if `use_api_socket` asks for it."""
+    if not service.read_flag(API_SOCKET_FIELD):
+        return volumes
+    record_socket_allowance(
+        service.notes, service.format_path(API_SOCKET_FIELD), service.locate_key(API_SOCKET_FIELD)
+    )
+    service.record_difference(
+        API_SOCKET_FIELD, "your registry logins are not copied into the container", "log in there"
+    )
+    others = [volume for volume in volumes if volume["mount_destination"] != ENGINE_SOCKET]
+    return [*others, {"type": "local", "src": ENGINE_SOCKET, "mount_destination": ENGINE_SOCKET}]

@@ -17,9 +17,9 @@ from deployments.costs.messages import (
 from deployments.costs.rules.contract import ContractState
 from deployments.costs.rules.signed_documents import Deed
 from deployments.costs.rules.terms import Duration, Participants, Terms
+from deployments.costs.selectors import BillingSiteNames, require_known_site
 from deployments.costs.services import contracts
-from deployments.costs.services.exchange import CONTRACT
-from deployments.costs.services.sites import BillingSiteNames, require_known_site
+from deployments.costs.services.contracts import CONTRACT
 from deployments.models import Contract
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty

@@ -16,9 +16,9 @@ from deployments.costs.messages import (
 )
 from deployments.costs.rules.spans import from_epoch_second
 from deployments.costs.rules.statement import StatementState
+from deployments.costs.selectors import require_known_site, resolve_site_did
 from deployments.costs.services import statements
-from deployments.costs.services.exchange import STATEMENT
-from deployments.costs.services.sites import require_known_site, resolve_site_did
+from deployments.costs.services.contracts import STATEMENT
 from deployments.models import Statement
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty

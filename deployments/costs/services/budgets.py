@@ -22,7 +22,7 @@ from deployments.costs.selectors import clip_span_to_now, sum_charges
 from deployments.costs.services.contracts import LIVE
 from deployments.models import Budget, Charge, Part
 from deployments.remote.messages import LEASE_MAX_S
-from node.notices.rules.kinds import Kind
+from node.notices.rules import Kind
 from node.notices.services import notify_person
 from node.pages.live import publish_live_update
 from node.profile.rules.money import Money

@@ -1,10 +1,11 @@
-"""Proposes, accepts and ends contracts, and takes the other site's copies."""
+"""Proposes, accepts and ends contracts, and exchanges copies of contracts and statements with the other site."""
 
 from datetime import datetime, timedelta
 from typing import Final
 
 from django.db import transaction
 from django.db.models import Max, Q, QuerySet
+from django.utils import timezone
 
 from capabilities.key.custody import node_key
 from capabilities.models import Identity
@@ -24,22 +25,34 @@ from deployments.costs.rules.spans import CLOCK_SKEW_MAX_S, to_epoch_second
 from deployments.costs.rules.statement import SIGNED, StatementState
 from deployments.costs.rules.terms import Terms
 from deployments.costs.services.charges import sync_rent_charge
-from deployments.costs.services.exchange import schedule_delivery, schedule_redelivery
 from deployments.models import Charge, Contract, Deployment, Statement
 from deployments.rules import states
 from deployments.rules.events import EventKind, News
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
 from deployments.statements.availability import ContractEndsEarly
-from node.notices.rules.kinds import Kind
+from node.models import Peer
+from node.notices.rules import Kind
 from node.notices.services import notify_operators
 from node.pages.live import publish_live_update
+from node.peers.rules.delivery import RefusedThere
 from node.peers.selectors.names import get_site_name
+from node.peers.services.sending import build_peer_destination, invoke_peer
 from node.selectors import host_node
+from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
 # Pages about costs listen to this live group.
 LIVE: Final = "site.costs"
 PROPOSALS_A_DAY: Final = 20
 ID_MIN: Final = 4
+
+# They lie below the capability that pooled sites have of each other.
+CONTRACT: Final = "/dms/deployment/contract"
+STATEMENT: Final = "/dms/deployment/statement"
+DELIVER_TASK: Final = "workers.tasks.costs.tell"
+EARLY: Final = "statement_early"
+AFTER_REFUSAL: Final = timedelta(minutes=5)
+# A site that was restored from a backup gets back a contract that still runs.
+RESEND_INTERVAL: Final = timedelta(days=1)
 
 
 def get_signing_did() -> str:
@@ -241,3 +254,55 @@ def _is_paid(row: Contract) -> bool:
     statuses = list(statements.values_list("standing", "end"))
     unpaid = any(status not in (StatementState.PAID, StatementState.NOTHING_DUE) for status, _ in statuses)
     return not unpaid and any(status in SIGNED and end >= last for status, end in statuses)
+
+
+def schedule_delivery[Row: (Contract, Statement)](row: Row, now: datetime) -> None:
+    """Note on a row, before it is saved, that the other site has to get its copy."""
+    row.untold, row.tell_at, row.trouble = True, now, ""
+    enqueue_on_commit(DELIVER_TASK, row.site, queue=NETWORK_QUEUE)
+
+
+def schedule_redelivery[Row: (Contract, Statement)](row: Row, now: datetime) -> None:
+    """Send a copy to a site that has shown an older one. Two sites that refuse each other do so only slowly."""
+    later = Q(tell_at=None) | Q(tell_at__gt=now + AFTER_REFUSAL)
+    if type(row).objects.filter(later, pk=row.pk).update(tell_at=now):
+        enqueue_on_commit(DELIVER_TASK, row.site, queue=NETWORK_QUEUE)
+
+
+def list_sites_awaiting_delivery(now: datetime) -> set[str]:
+    """Return the sites for which a copy waits."""
+    due = (
+        kind.objects.filter(tell_at__lte=now).order_by().values_list("site", flat=True)
+        for kind in (Contract, Statement)
+    )
+    return {site for sites in due for site in sites}
+
+
+def deliver_signed_documents(peer: Peer) -> None:
+    """Send the copies that wait for a site. Raise Refusal if it cannot be reached."""
+    due = Q(site=peer.did, tell_at__lte=timezone.now())
+    for contract in Contract.objects.filter(due).order_by("created_at"):
+        _deliver_document(
+            peer, contract, CONTRACT, "Contract", again=contract.ends_at > timezone.now() + RESEND_INTERVAL
+        )
+    for statement in Statement.objects.filter(due).order_by("start"):
+        _deliver_document(peer, statement, STATEMENT, "Statement")
+
+
+def _deliver_document[Row: (Contract, Statement)](
+    peer: Peer, row: Row, behavior: str, field_name: str, *, again: bool = False
+) -> None:
+    # A change of the row meanwhile has given it another time.
+    unchanged = type(row).objects.filter(pk=row.pk, tell_at=row.tell_at)
+    try:
+        invoke_peer(build_peer_destination(peer), behavior, {field_name: row.document}, rounds=1)
+    except RefusedThere as refusal:
+        pause = timedelta() if refusal.code == EARLY else AFTER_REFUSAL
+        unchanged.update(trouble=refusal.detail[:500], tell_at=timezone.now() + pause)
+    except Refusal as refusal:
+        unchanged.update(trouble=refusal.detail[:500])
+        raise
+    else:
+        unchanged.update(
+            untold=False, trouble="", tell_at=timezone.now() + RESEND_INTERVAL if again else None
+        )

@@ -1,23 +1,28 @@
-"""The provider's meter: a span for each instance of another site, from its start to its end.
+"""Meters instances and volumes: on the provider, and on the orchestrator as far as its own clock agrees.
 
 The transaction that records a start or an end also writes the span, so a killed worker loses nothing. A span goes on
 while its instance restarts, because that keeps its resources. It does not go on while the machine is off or suspended.
+
+The price is that of this site's own copy of the bid or the contract.
 """
 
 import functools
 import math
 import time
-from collections.abc import Collection
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from copy import copy
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Final
 
 from django.db import transaction
-from django.db.models import Max, QuerySet
+from django.db.models import Max, Q, QuerySet
 
 from capabilities.config.numbers import NUMBERS
-from deployments.costs.rules.amounts import ChargeKind
+from capabilities.models import Identity
+from capabilities.rules.units import GIB
+from deployments.costs.rules.amounts import EXACT, ChargeKind
 from deployments.costs.rules.spans import (
     CLOCK_SKEW_MAX_S,
     DAY_S,
@@ -25,9 +30,11 @@ from deployments.costs.rules.spans import (
     ClockReading,
     Span,
     SpanEnd,
+    clamp_reported_spans,
     compute_span_start,
     to_epoch_second,
 )
+from deployments.costs.rules.terms import SECONDS
 from deployments.costs.services.charges import (
     build_instance_charge,
     format_charge_key,
@@ -35,13 +42,28 @@ from deployments.costs.services.charges import (
     load_billed_until,
     store_charges,
 )
-from deployments.models import Allocation, AllocationSample, Charge, Deployment, Job
-from node.models import Node
+from deployments.formats.bundle import COPIES_VOLUME
+from deployments.models import Allocation, AllocationSample, Charge, Deployment, Job, Part
+from deployments.remote.rules import resolve_offline_limit_s
+from deployments.rules.failures import WRITTEN_OFF, Cause
+from deployments.rules.states import ALLOCATION_TERMINAL
+from node.models import Node, Volume
+from node.profile.rules.money import Money
+from node.volumes.person_keys import derive_person_key, split_person_key
+from node.volumes.rules import JOB_CACHE_VOLUME
 
 # A report has so many spans more than instances. Its orchestrator has heard of the older ones.
 EXTRA_REPORTED_SPANS: Final = 100
 # So long a site waits to learn what has run. Then it counts what it knows.
 METER_TIMEOUT_S: Final = 3 * DAY_S
+
+# An instance that has ended here for these causes may still run at its provider.
+UNHEARD: Final = (Cause.UNCONFIRMED, *WRITTEN_OFF)
+# A provider cannot fill the table: an instance has so many spans, and one more in each such time.
+SPANS_AT_FIRST: Final = 100
+SPAN_EVERY: Final = timedelta(minutes=1)
+# The spans of each instance, by their numbers.
+ReportedSpans = Mapping[str, Mapping[int, Span]]
 
 
 @functools.cache
@@ -215,3 +237,194 @@ def _realign_span(charge: Charge, floor: int, now: datetime, clock: ClockReading
 
 def _lock_deployment(deployment_id: str) -> None:
     Deployment.objects.select_for_update(no_key=True).filter(pk=deployment_id).values_list("pk").first()
+
+
+def _query_instances(part: Part) -> QuerySet[Allocation]:
+    rows = part.deployment.instances.filter(node__site=part.site)
+    return rows.select_related("node", "owner").defer("spec")
+
+
+def _load_stored_charges(part: Part, keys: Iterable[str]) -> dict[str, dict[int, Charge]]:
+    charges: dict[str, dict[int, Charge]] = defaultdict(dict)
+    rows = Charge.objects.filter(
+        subject=part.deployment_id, site=part.site, given=False, kind=ChargeKind.WORK
+    )
+    for row in rows.filter(key__in=list(keys)):
+        charges[row.key][row.number] = row
+    return charges
+
+
+def record_reported_spans(
+    part: Part, reported: Iterable[tuple[str, int, int, int | None]], now: datetime
+) -> None:
+    """Copy the spans of a report. Call this after the facts of its instances are stored."""
+    reported_spans: dict[str, dict[int, Span]] = defaultdict(dict)
+    for key, number, start, end in reported:
+        reported_spans[key][number] = Span(start, OPEN if end is None else end)
+    stored = _load_stored_charges(part, reported_spans)
+    changed_keys = {
+        key
+        for key, spans in reported_spans.items()
+        if any(
+            number not in stored[key] or stored[key][number].span != span for number, span in spans.items()
+        )
+    }
+    if changed_keys:
+        rows = _query_instances(part).filter(name__in={key.rpartition("~")[0] for key in changed_keys})
+        _store_changed_spans(
+            part, (row for row in rows if format_charge_key(row) in changed_keys), reported_spans, stored, now
+        )
+
+
+def record_span_ends(part: Part, reported: Iterable[tuple[str, int, str]]) -> None:
+    """Copy why spans have ended. A later release may know more reasons than this one."""
+    reasons = {(key, number): reason for key, number, reason in reported if reason in tuple(SpanEnd)}
+    unexplained = Charge.objects.filter(
+        subject=part.deployment_id, site=part.site, given=False, kind=ChargeKind.WORK, end_reason=None
+    )
+    for charge_id, key, number in unexplained.values_list("pk", "key", "number"):
+        if reason := reasons.get((key, number)):
+            Charge.objects.filter(pk=charge_id).update(end_reason=reason)
+
+
+def suspend_spans(deployment_id: str, site: str, heard_at: datetime) -> None:
+    """Stop counting the work on a silent site, which is probably off. Its next report has the true spans."""
+    spans = Charge.objects.filter(
+        subject=deployment_id, site=site, given=False, kind=ChargeKind.WORK, end=OPEN
+    )
+    for charge in spans:
+        charge.end = max(charge.start, to_epoch_second(heard_at))
+        store_charges([charge])
+
+
+def _store_changed_spans(
+    part: Part,
+    rows: Iterable[Allocation],
+    reported_spans: ReportedSpans,
+    stored: Mapping[str, Mapping[int, Charge]],
+    now: datetime,
+) -> None:
+    store_charges(
+        charge
+        for row in rows
+        for charge in _iter_changed_charges(
+            part, row, reported_spans[format_charge_key(row)], stored[format_charge_key(row)], now
+        )
+    )
+
+
+def _iter_changed_charges(
+    part: Part,
+    instance: Allocation,
+    reported_spans: Mapping[int, Span],
+    stored: Mapping[int, Charge],
+    now: datetime,
+) -> Iterator[Charge]:
+    max_spans = SPANS_AT_FIRST + (now - instance.created_at) // SPAN_EVERY
+    stored_spans = {number: row.span for number, row in stored.items()}
+    spans = dict(
+        sorted(
+            (
+                stored_spans | {number: span for number, span in reported_spans.items() if number < max_spans}
+            ).items()
+        )
+    )
+    latest, ended = to_epoch_second(now), instance.status in ALLOCATION_TERMINAL
+    if ended:
+        unheard_s = int(resolve_offline_limit_s(part.offline_limit_s)) if instance.reason in UNHEARD else 0
+        latest = min(latest, to_epoch_second(instance.ended_at or now) + unheard_s)
+    counted = clamp_reported_spans(
+        list(spans.values()),
+        to_epoch_second(instance.created_at) - CLOCK_SKEW_MAX_S,
+        latest + CLOCK_SKEW_MAX_S,
+    )
+    if ended and counted and counted[-1].end == OPEN:
+        counted[-1] = Span(counted[-1].start, max(counted[-1].start, latest))
+    for number, span in zip(spans, counted, strict=True):
+        charge = stored.get(number) or _build_charge(instance, number, span)
+        if charge.pk is None or charge.span != span:
+            charge.start, charge.end = span
+            yield charge
+
+
+def _build_charge(instance: Allocation, number: int, span: Span) -> Charge:
+    charge = build_instance_charge(instance, number, span)
+    charge.owner, charge.person_name = instance.owner, str(instance.owner)
+    charge.person, charge.team_id = (
+        derive_person_key(instance.owner.did, charge.site),
+        instance.deployment.team_id,
+    )
+    return charge
+
+
+def meter_volumes(now: datetime) -> None:
+    """Begin a span for each volume that has a price, and end those whose volume is gone or has another price."""
+    open_spans = {
+        _get_volume_key(row): row for row in Charge.objects.filter(end=OPEN, kind=ChargeKind.VOLUME)
+    }
+    wanted = {_get_volume_key(row): row for row in _iter_volume_charges()}
+    for place in open_spans.keys() | wanted.keys():
+        before, after = open_spans.get(place), wanted.get(place)
+        if before and after and (before.price, before.currency) == (after.price, after.currency):
+            continue
+        site, as_provider, machine, name = place
+        at = max(
+            to_epoch_second(now),
+            before.start if before else 0,
+            load_billed_until(site, now) if as_provider else 0,
+        )
+        earlier = Charge.objects.filter(
+            subject=name, key=machine, site=site, given=as_provider, kind=ChargeKind.VOLUME
+        )
+        with transaction.atomic():
+            earlier.filter(end=OPEN).update(end=at)
+            if after is not None:
+                after.start, after.number = at, (earlier.aggregate(last=Max("number"))["last"] or 0) + 1
+                after.save()
+
+
+def _get_volume_key(charge: Charge) -> tuple[str, bool, str, str]:
+    return charge.site, charge.given, charge.machine, charge.subject
+
+
+def _iter_volume_charges() -> Iterator[Charge]:
+    """Yield a charge without a time for each volume that is stored for or on another site at a price."""
+    rows = Volume.objects.filter(Q(owner__kind=Identity.Kind.PEER) | ~Q(node__site=""), used_bytes__gt=0)
+    # The provider deletes these when it needs their space.
+    rows = rows.exclude(name__in=(COPIES_VOLUME, JOB_CACHE_VOLUME))
+    rate_on = functools.cache(_find_volume_rate)
+    for row in rows.filter(missing_at=None, incoming_at=None).select_related("node", "owner"):
+        as_provider = not row.node.site
+        site = row.owner.did if as_provider and row.owner else row.node.site
+        if not (rate := rate_on(site, row.node.peer_id)):
+            continue
+        stored_as = row.name if as_provider else row.stored_as
+        name, person = split_person_key(stored_as)
+        charge = Charge(
+            site=site,
+            given=as_provider,
+            kind=ChargeKind.VOLUME,
+            subject=stored_as,
+            key=row.node.peer_id,
+            price=f"{EXACT.multiply(rate.amount, -(-row.used_bytes // GIB)):f}",
+            per_s=SECONDS["month"],
+            currency=rate.currency,
+            name=name,
+            person=person,
+            machine=row.node.peer_id,
+            machine_name=row.node.name,
+        )
+        if not as_provider and row.owner:
+            last = Deployment.objects.filter(allocations=row.last_allocation)
+            charge.owner, charge.person_name = row.owner, str(row.owner)
+            charge.team_id = last.values_list("team", flat=True).first()
+        yield charge
+
+
+def _find_volume_rate(site: str, machine: str) -> Money | None:
+    """Return the rate in the bid of what has started last on a machine. So both sites have it signed."""
+    rows = Charge.objects.filter(site=site, machine=machine, kind=ChargeKind.WORK, number=0).order_by(
+        "-start"
+    )
+    text = rows.values_list("volume_rate", flat=True).first()
+    return Money.parse(text) if text else None

@@ -33,8 +33,14 @@ from deployments.costs.rules.statement import (
 )
 from deployments.costs.selectors import iter_meter_sums, load_unbilled_charges
 from deployments.costs.services.charges import build_recent_peer_filter
-from deployments.costs.services.contracts import ID_MIN, LIVE, get_signing_did
-from deployments.costs.services.exchange import EARLY, schedule_delivery, schedule_redelivery
+from deployments.costs.services.contracts import (
+    EARLY,
+    ID_MIN,
+    LIVE,
+    get_signing_did,
+    schedule_delivery,
+    schedule_redelivery,
+)
 from deployments.costs.services.meter import (
     METER_TIMEOUT_S,
     close_lost_node_spans,
@@ -43,7 +49,7 @@ from deployments.costs.services.meter import (
 from deployments.models import Allocation, AllocationSample, Charge, Contract, Part, Statement
 from deployments.rules.states import PartState
 from node.models import Peer
-from node.notices.rules.kinds import Kind
+from node.notices.rules import Kind
 from node.notices.services import notify_operators
 from node.pages.live import publish_live_update
 from node.peers.selectors.names import get_site_name

@@ -22,8 +22,8 @@ from deployments.costs.behaviors.contracts import (
 from deployments.costs.forms import ContractForm
 from deployments.costs.messages import ContractInfo
 from deployments.costs.rules.contract import PREFIX, ContractEvent, ContractState, shorten_contract_did
+from deployments.costs.selectors import BillingSiteNames
 from deployments.costs.services.contracts import contracts_visible_to
-from deployments.costs.services.sites import BillingSiteNames
 from deployments.rules.states import ALLOCATION_TERMINAL
 from deployments.selectors import visible_to
 from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities

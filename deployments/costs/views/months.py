@@ -1,15 +1,17 @@
-"""The pages "Costs" and "Budgets"."""
+"""The pages of costs, budgets and statements, and their tables as files to save."""
 
-from collections.abc import Iterable, Mapping, Sequence
+import json
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from decimal import Decimal
 from functools import partial
-from typing import Any, Final
+from tempfile import SpooledTemporaryFile
+from typing import IO, Any, Final
 from urllib.parse import urlencode
 
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
 from django.core.paginator import Paginator
-from django.http import HttpRequest, HttpResponse, HttpResponseBase
+from django.http import Http404, HttpRequest, HttpResponse, HttpResponseBase
 from django.shortcuts import redirect, render
 from django.urls import reverse
 from django.utils import timezone
@@ -21,16 +23,22 @@ from capabilities.rules.refusal import Refusal
 from deployments.costs import selectors
 from deployments.costs.behaviors import statements
 from deployments.costs.behaviors.costs import BUDGET_SET, BUDGETS, LIST, NAMES, build_cost_line
+from deployments.costs.behaviors.statements import CONFIRM, INFO, PAID, build_statement_info
 from deployments.costs.messages import StatementInfo
 from deployments.costs.rules.amounts import HOUR_S, CostSum, format_billed_time, format_money
 from deployments.costs.rules.lines import (
     REST,
     LinesBy,
     describe_balance,
+    format_line_details,
+    format_line_title,
+    format_meter_reading,
     format_money_amounts,
     iter_month_csv_rows,
+    iter_statement_csv_rows,
     parse_money_amounts,
 )
+from deployments.costs.rules.signed_documents import REFERENCE_MAX, Deed
 from deployments.costs.rules.spans import (
     Span,
     compute_month_span,
@@ -40,20 +48,21 @@ from deployments.costs.rules.spans import (
     split_into_days,
     to_epoch_second,
 )
-from deployments.costs.rules.statement import StatementState
+from deployments.costs.rules.statement import SIGNED, Body, StatementState
+from deployments.costs.selectors import BillingSiteNames
 from deployments.costs.services.budgets import (
     WARN_PERCENT,
     budgets_visible_to,
     compute_budget_usage,
     list_visible_budget_usage,
 )
-from deployments.costs.services.sites import BillingSiteNames
-from deployments.costs.views.tables import build_csv_response
-from deployments.models import Statement
+from deployments.models import Charge, Statement
 from deployments.selectors import visible_to
+from deployments.sharing.checks import CheckedStream, find_capability_refusal
 from node.actors import invocation
 from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
-from node.pages.rules.columns import ColumnChart, build_column_chart, format_day_label
+from node.pages.rules.charts import ColumnChart, build_column_chart, format_day_label
+from node.pages.rules.spreadsheets import write_csv
 from node.pages.storage_lists import PAGE_ROWS
 from node.profile.rules.money import Money
 
@@ -65,6 +74,8 @@ GROUPS: Final = {
 }
 SIDES: Final = {True: "given", False: "taken"}
 OFFSET_MAX: Final = 1_000_000
+
+CHUNK: Final = 1 << 16
 
 
 @require_http_methods(["GET", "HEAD", "POST"])
@@ -270,3 +281,82 @@ def budgets(request: HttpRequest) -> HttpResponse:
         "entered": request.POST,
     }
     return render(request, "costs/budgets.html", context, status=400 if error else 200)
+
+
+@require_http_methods(["GET", "HEAD", "POST"])
+@login_required
+def statement(request: HttpRequest, statement: str) -> HttpResponseBase:
+    """Show a statement, or give it as a file. A POST marks it as paid, or confirms that."""
+    require_page_capabilities(request, INFO)
+    if request.method == "POST":
+        require_page_capabilities(request, CONFIRM if "confirm" in request.POST else PAID)
+    if (row := Statement.objects.filter(pk=statement).first()) is None:
+        raise Http404("This site has no such statement.")
+    if request.method == "POST":
+        with flash_refusals(request):
+            if "confirm" in request.POST:
+                invoke_as_user(request, CONFIRM, {"ID": row.pk})
+            else:
+                invoke_as_user(
+                    request, PAID, {"ID": row.pk, "Reference": request.POST.get("reference", "").strip()}
+                )
+        return redirect("statement", row.pk)
+    signed = row.standing in SIGNED
+    if signed and request.GET.get("as") == "csv":
+        return build_csv_response(iter_statement_csv_rows(row.paper.statement), f"statement-{row.pk}", INFO)
+    if signed and request.GET.get("as") == "json":
+        response = HttpResponse(json.dumps(row.paper.wire(), indent=1), content_type="application/json")
+        response.headers["Content-Disposition"] = f'attachment; filename="statement-{row.pk}.json"'
+        return response
+    context = {"row": row, "it": build_statement_info(row), "signed": signed, "reference_max": REFERENCE_MAX}
+    if signed:
+        paid = row.paper.find_act(Deed.PAY)
+        context |= {
+            "due": format_money_amounts(row.totals),
+            "time": format_billed_time(row.seconds),
+            "body": row.paper.statement,
+            "lines": _format_lines(row, row.paper.statement),
+            "paid": paid,
+            "paid_there": paid is not None and paid.initiated_by == row.site,
+        }
+    return render(request, "costs/statement.html", context)
+
+
+def _format_lines(row: Statement, body: Body) -> list[dict[str, object]]:
+    """Return the lines in words, those that differ first. The requestor adds the names of its own people."""
+    own = Charge.objects.filter(site=row.site, given=False, end__gte=row.start, start__lt=row.end)
+    people = {} if row.given else dict(own.values_list("person", "person_name").distinct())
+    named = (
+        line.model_copy(update={"person_name": people.get(line.person) or line.person_name})
+        for line in body.lines
+    )
+    return [
+        {
+            "title": format_line_title(line),
+            "details": format_line_details(line),
+            "differs": line.differs,
+            "provider": format_meter_reading(line, line.provider, exact=True),
+            "requestor": format_meter_reading(line, line.requestor, exact=True),
+            "due": format_meter_reading(line, line.settled),
+            "exact": format_meter_reading(line, line.settled, exact=True),
+        }
+        for line in sorted(named, key=lambda line: (not line.differs, line.name))
+    ]
+
+
+def build_csv_response(rows: Iterable[Mapping[str, str]], name: str, capability: str) -> HttpResponseBase:
+    """Return rows as CSV, for as long as the caller has a capability."""
+    file = SpooledTemporaryFile(CHUNK, "w+", encoding="utf-8", newline="")  # noqa: SIM115 - `chunks` closes it
+    write_csv(file, rows)
+    check = partial(find_capability_refusal, path=capability)
+    response = CheckedStream(stream_text_file(file), check=check, content_type="text/csv; charset=utf-8")
+    response.headers["Content-Disposition"] = f'attachment; filename="{name}.csv"'
+    return response
+
+
+async def stream_text_file(file: IO[str]) -> AsyncIterator[str]:
+    """Yield the text of a file, and close it."""
+    with file:
+        file.seek(0)
+        while chunk := file.read(CHUNK):
+            yield chunk

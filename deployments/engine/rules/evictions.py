@@ -1,7 +1,7 @@
 """Pauses evicted instances that keep their place. All other rules treat a paused instance as stopped.
 
 * One with a kept container cannot leave its machine. `placement` keeps requesting bids from that machine.
-* A job with results is resumed by its provider (`deployments.engine.unattended`). Meanwhile `placement` looks for
+* A job with results is resumed by its provider (`deployments.engine.provider`). Meanwhile `placement` looks for
   capacity elsewhere, and a successor there starts only once the provider has confirmed that it gives the job up.
 
 A job with `resume: unattended` changes machines in these steps:

@@ -17,7 +17,6 @@ from deployments.rules.recovery_stages import is_node_lease_expired
 from deployments.rules.states import AllocationStatus, Desired, Interruption
 from deployments.statements.absences import OwnMachineGivenUp, OwnMachineLost
 from deployments.statements.failures import ServiceFailed, build_end_cause
-from deployments.statements.launch import LostDuringLaunch
 from deployments.statements.placement import AskingOtherMachines, LookingAgain, ReservationRefused
 from deployments.statements.replacement import (
     BlockerStays,
@@ -37,6 +36,7 @@ from deployments.statements.replacement import (
     UpdateHeldBack,
     VersionChanged,
 )
+from deployments.statements.steps import LostDuringLaunch
 
 
 def can_relocate(instance: Instance) -> bool:

@@ -36,20 +36,20 @@ from deployments.rules.failures import WRITTEN_OFF
 from deployments.rules.reasons import ReasonLine
 from deployments.rules.states import Desired, Status
 from deployments.statements.placement import ReservationRefused
-from deployments.statements.standbys import (
+from deployments.statements.steps import (
     KeptAsStandby,
     NeedsStandby,
     NoOtherStandbyMachine,
     PrimaryLost,
     PrimaryOnStandbyMachine,
     PrimaryRefused,
+    RoundUndecided,
     StandbyGone,
     StandbyMachineChosen,
     StandbyOutdated,
     StandbyUnneeded,
     StandbyYields,
 )
-from deployments.statements.steps import RoundUndecided
 
 Standby = tuple[Instance, ...]
 

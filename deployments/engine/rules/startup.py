@@ -23,10 +23,10 @@ from deployments.engine.rules.phases import BESIDE, WAITING, Phase
 from deployments.engine.subjects import Instance
 from deployments.rules.failures import Cause
 from deployments.rules.states import RESTORED_BY_NODE, AllocationStatus, Desired, TransferState
-from deployments.statements.launch import DependencyNeverReady
 from deployments.statements.replacement import SuccessorPrepared, SuccessorStarts, SuccessorUp
 from deployments.statements.steps import (
     DependenciesReady,
+    DependencyNeverReady,
     NoDependencies,
     NothingInTheWay,
     PredecessorsEnded,

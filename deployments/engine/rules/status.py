@@ -13,8 +13,7 @@ from deployments.engine.rules.parts import is_part_end_awaited
 from deployments.engine.rules.phases import WAITING, Phase
 from deployments.engine.rules.startup import has_unconfirmed_commit
 from deployments.engine.subjects import Instance
-from deployments.remote.rules.leases import DEFAULT_LEASE
-from deployments.remote.rules.offline import explain_wait
+from deployments.remote.rules import DEFAULT_LEASE, explain_wait
 from deployments.rules.failures import STOPPED_BY_OTHERS, Cause
 from deployments.rules.reasons import ReasonLine
 from deployments.rules.states import TERMINAL, AllocationStatus, Desired, Status

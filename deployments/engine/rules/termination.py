@@ -16,8 +16,7 @@ from deployments.engine.rules.phases import Phase
 from deployments.engine.rules.retirement import can_relocate
 from deployments.engine.subjects import Instance, JobFacts
 from deployments.queue.statements import QueueTimedOut
-from deployments.remote.rules.leases import LOST_TIMEOUT_WHILE_STARTING
-from deployments.remote.rules.offline import find_pause_reason
+from deployments.remote.rules import LOST_TIMEOUT_WHILE_STARTING, find_pause_reason
 from deployments.rules.failures import ENDED_BY_PROVIDER, Cause
 from deployments.rules.reasons import (
     LENDING,
@@ -32,16 +31,16 @@ from deployments.statements.absences import (
     StopWaitsForMachine,
     StopWaitsForSite,
 )
-from deployments.statements.launch import (
+from deployments.statements.lists import combine_reasons
+from deployments.statements.pauses import ContractOver
+from deployments.statements.placement import FailedCheck, ReservationRefused, build_placement_failure
+from deployments.statements.requests import DeploymentShutDown, DeploymentSleeps
+from deployments.statements.steps import (
     AwaitedTaskStopped,
     DeadlinePassed,
     PredecessorKeepsRunning,
     StaysAsleep,
 )
-from deployments.statements.lists import combine_reasons
-from deployments.statements.pauses import ContractOver
-from deployments.statements.placement import FailedCheck, ReservationRefused, build_placement_failure
-from deployments.statements.requests import DeploymentShutDown, DeploymentSleeps
 
 
 def end_disallowed_instances(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:

@@ -30,8 +30,6 @@ from deployments.rules.states import (
     UpdateState,
 )
 from deployments.statements.failures import EndedWithAgreement, ServiceFailed, StoppedByLender
-from deployments.statements.launch import UnreadyService
-from deployments.statements.moves import Moving
 from deployments.statements.pauses import (
     Continuation,
     MachineBeingDrained,
@@ -41,9 +39,16 @@ from deployments.statements.pauses import (
 )
 from deployments.statements.placement import build_failed_check
 from deployments.statements.replacement import ContainerFilesLost, ServicesRetired
-from deployments.statements.standbys import StandbyCount, StandbysMissing
 from deployments.statements.status import FailingHealthCheck
-from deployments.statements.updates import EndedOnTrial, GoingBack, SuccessorCompleted, UpdatePaused, Updating
+from deployments.statements.steps import StandbyCount, StandbysMissing, UnreadyService
+from deployments.statements.updates import (
+    EndedOnTrial,
+    GoingBack,
+    Moving,
+    SuccessorCompleted,
+    UpdatePaused,
+    Updating,
+)
 from node.machines.rules.instances import to_instance_id
 
 MORE_TIME_HINT = "give it more time (--deadline)"

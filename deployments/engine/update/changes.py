@@ -16,7 +16,7 @@ from deployments.engine.advance import advance_without_bids
 from deployments.engine.desired_state import require_orchestrator, start_ended_deployment
 from deployments.engine.plan import UpdateAction
 from deployments.engine.update import active_update
-from deployments.engine.update.moves import is_node_lost
+from deployments.engine.update.active_update import is_node_lost
 from deployments.ensemble.model import Ensemble
 from deployments.models import PAUSED_INSTANCE, Allocation, Deployment, Update, Version
 from deployments.results.checkpoints import discard_results_for_start
@@ -24,9 +24,8 @@ from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.rules.states import ROLLBACK_STATES, Desired, UpdateState
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
-from deployments.statements.moves import MoveRequested
 from deployments.statements.requests import AskedForBy
-from deployments.statements.updates import Promoted, VersionApplied
+from deployments.statements.updates import MoveRequested, Promoted, VersionApplied
 from deployments.submission.services import resolve_deadline_s
 from deployments.versions.selectors import (
     count_placed_replicas,

@@ -8,10 +8,10 @@ from typing import ClassVar, Final, Self
 
 from deployments.ensemble import limits, schema_fragments
 from deployments.ensemble.fields import field_types
-from deployments.ensemble.fields.autoscale import AutoscaleSpec
 from deployments.ensemble.fields.backup import BackupSpec
 from deployments.ensemble.fields.healthcheck import HealthcheckSpec
 from deployments.ensemble.fields.lifetime import MAX_RETRY, RestartSpec
+from deployments.ensemble.fields.policies import START_FIRST, AutoscaleSpec, RollbackSpec, UpdateSpec
 from deployments.ensemble.fields.reader import (
     CurrentAllocation,
     FieldReader,
@@ -22,8 +22,6 @@ from deployments.ensemble.fields.reader import (
 from deployments.ensemble.fields.records import FieldType, Spec, declare_field
 from deployments.ensemble.fields.resources import SCHEMA as RESOURCES
 from deployments.ensemble.fields.resources import ResourceSpec, read_resources
-from deployments.ensemble.fields.superseded import SupersededSpec
-from deployments.ensemble.fields.updates import START_FIRST, RollbackSpec, UpdateSpec
 from deployments.ensemble.fields.volumes import VolumeSpec, iter_required_folders, read_volumes
 from deployments.ensemble.names import HOST_NAME, LABEL, SECRET, is_host_name
 from deployments.ensemble.problems import SourcePosition, join_field_path
@@ -51,6 +49,25 @@ CONDITIONS: Final = (STARTED, HEALTHY, COMPLETED)
 MAY_COMPLETE: Final = ("no", "on-failure")
 _LABEL_HINT: Final = "letters, digits and inner hyphens, at most 63"
 FOLDER_PATH = re.compile(r"(/(?!\.\.?(/|$))[^/\0]+)+")
+
+
+@dataclass(frozen=True)
+class SupersededSpec(Spec):
+    """A file that an upload lacks may be deleted, or may only have stayed at home. This tells the two apart.
+
+    The job may write the paths again, so each version of its results notes the `version` under which it was made.
+    """
+
+    WHAT, REQUIRED = "superseded", ("version", "paths")
+
+    version: int = declare_field(
+        field_types.number(1, required="the number of this version of the deployment"),
+        "the number of this version; the paths apply to the results of the others",
+    )
+    paths: tuple[str, ...] = declare_field(
+        field_types.text_list(required="the paths, such as [out]"),
+        "percent-encoded files and folders below `keep_changes`",
+    )
 
 
 class AllocationType(StrEnum):

@@ -12,8 +12,7 @@ from deployments.ensemble.fields import field_types
 from deployments.ensemble.fields.reader import FieldReader, MapShape, ParseContext, open_field_reader
 from deployments.ensemble.fields.records import Spec, declare_field
 from deployments.ensemble.problems import SourcePosition, join_field_path
-from deployments.ensemble.text.gpu_shorthand import EXAMPLES, parse_gpus
-from deployments.ensemble.text.shorthand import ShorthandError
+from deployments.ensemble.text.shorthand import EXAMPLES, ShorthandError, parse_gpus
 from deployments.ensemble.text.tree import Mapping, Scalar, Tree
 
 _SIZE = schema_fragments.build_amount_schema("the amount to reserve, such as 1, 512MiB or 2GB", "GiB")

@@ -1,8 +1,11 @@
-"""Load YAML or JSON text into a tree with places, within limits.
+"""Load YAML or JSON text into a tree with places, within limits, and recognise damage from copying and pasting.
 
 The loader reads the parser's events one at a time. At each event it checks size, depth, number of aliases and the size
 after expansion, so that a small text cannot expand without bounds. It constructs no objects from tags. `load` reports
 what is wrong instead of raising an exception.
+
+Such characters look like blanks and quotes, but YAML takes them for text. Without a word about them, a file would mean
+something else than it shows.
 """
 
 import re
@@ -12,7 +15,6 @@ import yaml
 
 from capabilities.config.numbers import NUMBERS, Numbers
 from deployments.ensemble.problems import ProblemReport, SourcePosition, join_field_path
-from deployments.ensemble.text import paste_errors
 from deployments.ensemble.text.placeholders import (
     SECRET,
     find_unfilled_mark,
@@ -51,6 +53,25 @@ _NO_SECRETS = (
     "put it into a variable of `environment`, or into a file: `files: [{path: .., secret: NAME}]`",
 )
 _SURROGATES = re.compile(r"(?<!\\)((?:\\\\)*)\\u([dD][89abAB][0-9a-fA-F]{2})\\u([dD][c-fC-F][0-9a-fA-F]{2})")
+
+MessageAndHint = tuple[str, str]
+
+_NAMES = {
+    "\u00a0": "non-breaking space (U+00A0)",
+    "\u202f": "narrow non-breaking space (U+202F)",
+    "\u3000": "ideographic space (U+3000)",
+    "\u200b": "invisible zero-width space (U+200B)",
+    "\ufeff": "byte-order mark (U+FEFF) in the middle of the file",
+}
+_ODD = "\u00a0\u1680\u2000-\u200d\u202f\u205f\u2060\u3000\ufeff"
+_SPACE = re.compile(f"[{_ODD}]")
+# `image:` or `-` with an odd space behind it is no key and no item, but one text.
+_JOINED = re.compile(rf"(?:[\w.\"'-]+:|-)[{_ODD}]")
+_QUOTED = re.compile(r"[“”„«‟].*[“”»]|[‘‚‹‛].*[’›]", re.DOTALL)
+# Emoji and several scripts need the joiners U+200C and U+200D.
+_JOINER = re.compile(r"[\u00a0\u2000-\u200b\u202f\u205f\u2060\u3000\ufeff]")
+_INDENT = re.compile(rf"[ \t]*([{_ODD}])")
+_FENCE = re.compile(r"[ \t]*(?:```|~~~)")
 
 
 class _LoadAbortedError(Exception):
@@ -175,7 +196,7 @@ class _Loader:
         if refused:
             self._refuse_tag(tag or "", mark)
         if self._wants_key():
-            if plain and (odd := paste_errors.find_key_problem(text)):
+            if plain and (odd := find_key_problem(text)):
                 self.report.error(self._format_current_path(), mark, *odd)
             self._handle_key(text if self.literal else unescape_placeholders(text), mark, plain)
             return
@@ -192,11 +213,11 @@ class _Loader:
                 node.value = UNFILLED
         elif not self.literal and "${" in text:
             node.text = node.value = unescape_placeholders(text)
-        elif plain and not text.isascii() and (problem := paste_errors.find_value_problem(text)):
+        elif plain and not text.isascii() and (problem := find_value_problem(text)):
             self.report.error(self._format_current_path(), mark, *problem)
             node.value = UNFILLED
         elif plain:
-            if problem := paste_errors.find_text_problem(text):
+            if problem := find_text_problem(text):
                 self.report.warn(self._format_current_path(), mark, *problem)
             node.value = self._resolve_scalar(text, mark)
         self._add(node, event.anchor)
@@ -410,7 +431,7 @@ def _join_surrogate_pair(match: re.Match[str]) -> str:
 def _report_syntax_error(error: yaml.YAMLError, text: str, report: ProblemReport) -> None:
     place = getattr(error, "problem_mark", None) or getattr(error, "context_mark", None)
     mark = SourcePosition(place.line + 1, place.column + 1) if place else SourcePosition(1, 1)
-    if problem := paste_errors.find_syntax_problem(text, mark.line):
+    if problem := find_syntax_problem(text, mark.line):
         report.error("", *problem)
         return
     message = " ".join(
@@ -420,3 +441,61 @@ def _report_syntax_error(error: yaml.YAMLError, text: str, report: ProblemReport
     if "tab" in message or "cannot start any token" in message:
         hint = "indent with blanks, not tabs, and quote text that begins with @, ` or %"
     report.error("", mark, f"not YAML: {message or 'the parser gives up'}", hint)
+
+
+def _describe_space(letter: str) -> str:
+    return _NAMES.get(letter, f"space that is no plain one (U+{ord(letter):04X})")
+
+
+def find_key_problem(text: str) -> MessageAndHint | None:
+    """Return message and hint for a key with an odd space."""
+    if text.isascii() or (match := _SPACE.search(text)) is None:
+        return None
+    shown = _SPACE.sub("", text)[:60]
+    return f"beside the key {shown!r} is a {_describe_space(match[0])}", "replace it with a plain space"
+
+
+def find_value_problem(text: str) -> MessageAndHint | None:
+    """Return message and hint for a value without quotes that was meant as a key or an item."""
+    if text.isascii() or (match := _JOINED.match(text)) is None:
+        return None
+    return f"behind {match[0][:-1]!r} is a {_describe_space(match[0][-1])}", "replace it with a plain space"
+
+
+def find_text_problem(text: str) -> MessageAndHint | None:
+    """Return message and hint for a value with typographic quotes around it or an odd space in it."""
+    if text.isascii():
+        return None
+    if _QUOTED.fullmatch(text):
+        return f"the typographic quotes of {text[:60]} belong to the text", 'write " in their place'
+    if match := _JOINER.search(text):
+        message = f"the text {text[:60]!r} has a {_describe_space(match[0])}, which separates no words"
+        return message, "replace it with a plain space, or put the text in quotes"
+    return None
+
+
+def find_syntax_problem(text: str, line: int) -> tuple[SourcePosition, str, str] | None:
+    """Return what is wrong with a text that is no YAML, if copying it can be the cause. `line` is the parser's."""
+    rows = text.splitlines()
+    for number, row in enumerate(rows, 1):
+        if _FENCE.match(row):
+            return (
+                SourcePosition(number, 1),
+                "this line is a Markdown fence and no YAML",
+                "remove it, and the one at the end",
+            )
+        if match := _INDENT.match(row):
+            return (
+                SourcePosition(number, match.end()),
+                f"the line begins with a {_describe_space(match[1])}",
+                "indent with plain spaces",
+            )
+    for number in (line, line - 1):
+        row = rows[number - 1] if 0 < number <= len(rows) else ""
+        if "\t" in row[: len(row) - len(row.lstrip())]:
+            return (
+                SourcePosition(number, row.index("\t") + 1),
+                "not YAML: the line is indented with a tab",
+                "indent with blanks",
+            )
+    return None

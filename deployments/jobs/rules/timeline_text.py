@@ -1,17 +1,26 @@
-"""Words the timeline of a job with one container. Its owner knows nothing of services, bids or reservations."""
+"""Words a timeline for people: without repeated events, and in simpler terms for a job with one container."""
 
 import dataclasses
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from capabilities.rules.statements import Statement
-from deployments.jobs.rules.repetitions import TimelineEvent, drop_repeated_events
 from deployments.results.statements import ResultsStored
+from deployments.rules.events import EventKind
 from deployments.rules.failures import WRITTEN_OFF, Cause
 from deployments.statements import absences, attempts, pauses, placement, replacement, requests, status
-from deployments.statements.failures import EndCause, EndedWithAgreement
-from deployments.statements.lists import format_names
+from deployments.statements.attempts import AttemptFailed
+from deployments.statements.failures import EndCause, EndedWithAgreement, ServiceFailed, StoppedByLender
+from deployments.statements.lists import format_names, split_reasons
 from deployments.statements.service_notices import ServiceNotice
+from deployments.statements.status import (
+    EverythingFinished,
+    EverythingStarted,
+    EverythingStopped,
+    EverythingUp,
+    Starting,
+    Stopping,
+)
 from node.machines.rules.quantities import format_byte_size
 from node.pages.rules.formats import format_time_span
 
@@ -29,6 +38,9 @@ _INNER_STEPS: Final = (
 )
 # After these ends there is nothing left to stop, and an earlier line has given the cause.
 _ALREADY_ENDED: Final = (Cause.STOPPED_THERE, *WRITTEN_OFF)
+
+# Changes of the status that only sum up what the services have done.
+_SUMMARIES: Final = (EverythingStarted, Starting, EverythingUp, EverythingFinished, EverythingStopped)
 
 
 def describe_job_events[Event: TimelineEvent](events: Iterable[Event]) -> dict[Event, str]:
@@ -110,3 +122,61 @@ def _rename_service(value: Any) -> Any:
         for field in dataclasses.fields(value)
     }
     return dataclasses.replace(value, **fields)
+
+
+class TimelineEvent(Protocol):
+    """The fields of an event that this module reads."""
+
+    @property
+    def kind(self) -> str:
+        """One of `EventKind`."""
+
+    @property
+    def statement(self) -> Statement:
+        """The event with its typed fields."""
+
+
+def drop_repeated_events[Event: TimelineEvent](
+    events: Iterable[Event], *, has_one_allocation: bool
+) -> list[Event]:
+    """Return the events, oldest first, without the changes of the status that add nothing to their causes."""
+    kept: list[Event] = []
+    cause_kinds: set[str] = set()  # what has happened since the last change of the status
+    seen_facts: set[Statement] = set()
+    for event in events:
+        statement = event.statement
+        facts = list_stated_facts(statement)
+        if event.kind == EventKind.START:
+            seen_facts.clear()
+        if event.kind != EventKind.STATUS:
+            kept.append(event)
+            cause_kinds.add(event.kind)
+            seen_facts |= facts
+            continue
+        repeats_request = statement == Stopping() and EventKind.SHUTDOWN in cause_kinds
+        sums_up_one = has_one_allocation and EventKind.ALLOCATION in cause_kinds and _is_summary(statement)
+        if not (repeats_request or sums_up_one or facts <= seen_facts):
+            kept.append(event)
+        if isinstance(statement, Stopping) and statement.failure:  # the final status gives that failure again
+            seen_facts |= facts
+        cause_kinds.clear()
+    return kept
+
+
+def _is_summary(statement: Statement) -> bool:
+    return isinstance(statement, _SUMMARIES) and statement != Starting(is_again=True)
+
+
+def list_stated_facts(statement: Statement) -> set[Statement]:
+    """Return what an event says, in a form that is the same for a service's event and for a change of the status."""
+    if isinstance(statement, Stopping) and statement.failure:
+        statement = statement.failure
+    return set(map(_normalize_fact, split_reasons(statement)))
+
+
+def _normalize_fact(fact: Statement) -> Statement:
+    if isinstance(fact, AttemptFailed | ServiceFailed):
+        return ServiceFailed(fact.service, EndCause(fact.end.cause))
+    if isinstance(fact, StoppedByLender):
+        return ServiceFailed(fact.service, EndCause(Cause.STOPPED_THERE))
+    return fact

@@ -1,12 +1,13 @@
-"""Turns a line of a CSV or JSON Lines file into records: cells by the names of their columns."""
+"""Turns CSV, JSON Lines and `trainer_state.json` into records, and tells the roles of their columns."""
 
 import csv
 import json
+import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Final
+from functools import lru_cache
+from typing import Final, Literal
 
-from deployments.metrics.rules.columns import has_axis_column
 from deployments.metrics.rules.numbers import MISSING_VALUES, has_decimal_comma, parse_number
 
 # A cell is a number, or text that is none. A record leaves empty cells out.
@@ -16,6 +17,30 @@ Record = dict[str, float | str]
 DELIMITERS: Final = ("\t", ";", "|", ",", " ")
 HEADER_CANDIDATES_MAX: Final = 4
 NESTING_MAX: Final = 3
+
+# The horizontal axes, the best first. `row` counts the records of a file that has none of the others.
+Axis = Literal["step", "epoch", "episode", "row"]
+AXES: Final[tuple[Axis, ...]] = ("step", "epoch", "episode", "row")
+
+STEP_NAMES: Final = (
+    *("globalstep", "trainerglobalstep", "step", "steps", "currentsteps"),
+    *("iteration", "iter", "batch", "batchidx"),
+)
+AXIS_NAMES: Final[dict[Axis, tuple[str, ...]]] = {
+    "step": STEP_NAMES,
+    "epoch": ("epoch", "epochs"),
+    "episode": ("episode", "episodes"),
+}
+# Text in these columns says which curve a row belongs to, as in `step,split,loss`.
+LABEL_NAMES: Final = ("split", "phase", "stage", "mode", "metric", "name", "tag")
+CLOCK_NAMES: Final = ("timestamp", "walltime")
+NAME_MAX_CHARS: Final = 80
+
+
+HISTORY_START: Final = re.compile(r'"log_history"\s*:\s*\[')
+SEPARATOR: Final = re.compile(r"[\s,]*")
+ENTRY_MAX_BYTES: Final = 256 << 10
+DECODER: Final = json.JSONDecoder(parse_int=float)
 
 
 class UnreadableLineError(ValueError):
@@ -144,3 +169,77 @@ def flatten_object(
             yield prefix + name, value if number is None else number
         elif isinstance(value, dict) and depth < NESTING_MAX:
             yield from flatten_object(value, f"{prefix}{name}/", depth + 1)
+
+
+@dataclass(frozen=True, slots=True)
+class ColumnRoles:
+    """The names of a record's columns by their roles. A label that is a number counts as a metric."""
+
+    axes: tuple[tuple[Axis, str], ...]
+    labels: tuple[str, ...]
+    metrics: tuple[str, ...]
+
+
+@lru_cache(maxsize=32)
+def assign_column_roles(names: tuple[str, ...]) -> ColumnRoles:
+    """Return the roles of columns. Case, spaces and punctuation in their names do not matter."""
+    by_key = {re.sub(r"[\W_]", "", name).lower(): name for name in names}
+
+    def find_columns(keys: tuple[str, ...]) -> list[str]:
+        return [by_key[key] for key in keys if key in by_key]
+
+    counters = {axis: find_columns(keys) for axis, keys in AXIS_NAMES.items()}
+    others = set(find_columns(CLOCK_NAMES)).union(*counters.values())
+    return ColumnRoles(
+        axes=tuple((axis, columns[0]) for axis, columns in counters.items() if columns),
+        labels=tuple(find_columns(LABEL_NAMES)),
+        metrics=tuple(name for name in names if name not in others),
+    )
+
+
+def has_axis_column(names: tuple[str, ...]) -> bool:
+    """Say whether one of the names is that of a step, an epoch or an episode."""
+    return bool(assign_column_roles(names).axes)
+
+
+@lru_cache(maxsize=256)
+def clean_curve_name(name: str) -> str:
+    """Return a name of bounded length, without characters that control a terminal or cannot be encoded."""
+    if len(name) > NAME_MAX_CHARS:
+        # Long names tend to differ at their ends.
+        name = f"{name[: NAME_MAX_CHARS // 2]}…{name[-NAME_MAX_CHARS // 2 + 1 :]}"
+    return "".join(character if character.isprintable() else " " for character in name)
+
+
+@dataclass(slots=True)
+class HistoryParser:
+    """Parses one file in its order. `place` says where it has got to, relative to the list."""
+
+    place: Literal["before", "inside", "after", "damaged"] = "before"
+
+    def parse_block(self, data: bytes) -> tuple[list[Record], int]:
+        """Return the whole entries, and how many bytes need not be read again."""
+        # With this error handler, any text encodes to the bytes that it came from.
+        text, offset = data.decode(errors="surrogateescape"), 0
+        records: list[Record] = []
+        if self.place == "before":
+            if (start := HISTORY_START.search(text)) is None:
+                return [], max(0, len(data) - ENTRY_MAX_BYTES)
+            self.place, offset = "inside", start.end()
+        while self.place == "inside" and (separator := SEPARATOR.match(text, offset)):
+            offset = separator.end()
+            if text.startswith("]", offset):
+                self.place = "after"
+                break
+            try:
+                entry, end = DECODER.raw_decode(text, offset)
+            except ValueError, RecursionError:
+                if len(text) - offset <= ENTRY_MAX_BYTES // 4:  # the rest of it is still to come
+                    return records, len(text[:offset].encode(errors="surrogateescape"))
+                entry, end = None, offset
+            if isinstance(entry, dict):
+                records.append(dict(flatten_object(entry)))
+            else:
+                self.place = "damaged"
+            offset = end
+        return records, len(data)

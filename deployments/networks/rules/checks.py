@@ -5,7 +5,7 @@ from ipaddress import IPv4Network
 from itertools import chain, combinations, pairwise
 
 from deployments.ensemble.workload.networks import PRIVATE, Network
-from deployments.networks.rules.connectivity import can_be_dialled
+from deployments.networks.rules.planning import can_be_dialled
 from deployments.networks.rules.segments import is_auto_assignable
 from deployments.networks.rules.wire import NetworkPlan
 

@@ -15,8 +15,8 @@ from deployments.app_templates.library import (
     list_template_cards,
     search_template_cards,
 )
+from deployments.app_templates.origin import list_unasked_changes
 from deployments.app_templates.rules import FOLDER, Kind, Template, summarize_template_names
-from deployments.app_templates.unasked_changes import list_unasked_changes
 from deployments.formats.entries import is_digest
 from deployments.messages import ON_HELP
 from deployments.pages.form.draft import (

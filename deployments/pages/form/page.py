@@ -16,20 +16,24 @@ from deployments.app_templates.library import FIRST, JOB, list_catalogue_cards
 from deployments.app_templates.rules import DATASETS, FOLDER, MORE, Kind, Template, TemplateField
 from deployments.compose.translation import find_compose_service_names
 from deployments.datasets.selectors import iter_dataset_mounts
-from deployments.ensemble.keywords import list_keyword_groups
 from deployments.ensemble.model import Timing
 from deployments.ensemble.parse import has_schedule, parse_ensemble
+from deployments.ensemble.schema import list_keyword_groups
 from deployments.pages.editor import convert_to_ensemble_text
 from deployments.pages.examples import load_examples
 from deployments.pages.form import rules
-from deployments.pages.form.array_fields import ARRAY_NEW, ArrayFields
 from deployments.pages.form.draft import FORM, PREFIX, DeploymentDraft, load_site_templates
 from deployments.pages.form.machine_choices import SizeOffer, resolve_machine_name
-from deployments.pages.form.mounts import MountPicker, build_dataset_picker, build_volume_picker
 from deployments.pages.form.predecessors import list_predecessor_options, preview_waits
-from deployments.pages.form.recent_bids import RecentBids
-from deployments.pages.form.summary import DeployFormOptions, DraftPlanner
-from deployments.pages.rules.compose_help import COMPOSE_KEYWORDS
+from deployments.pages.form.sections import (
+    ARRAY_NEW,
+    ArrayFields,
+    MountPicker,
+    build_dataset_picker,
+    build_volume_picker,
+)
+from deployments.pages.form.summary import DeployFormOptions, DraftPlanner, RecentBids
+from deployments.pages.rules import COMPOSE_KEYWORDS
 from deployments.schedules.rules import CHOICES, format_times_in_zone, parse_valid_recurrence
 from deployments.secrets.selectors import load_usable_secrets
 from deployments.sharing.teams import list_permitted_teams

@@ -12,14 +12,13 @@ from capabilities.people.naming import format_name_for_viewer
 from capabilities.rules.refusal import Refusal
 from deployments.arrays.pages.lines import list_array_lines
 from deployments.arrays.selectors import arrays_visible_to
-from deployments.chains.predecessors import get_end_time
 from deployments.chains.rules import AFTER_MAX, parse_after_options
-from deployments.chains.selectors import ChainedWork
+from deployments.chains.selectors import ChainedWork, get_end_time
 from deployments.chains.waits import build_waits
 from deployments.ensemble.model import Ensemble
 from deployments.messages import After
 from deployments.models import Array, Wait
-from deployments.pages.form.mounts import MountOption, MountRow
+from deployments.pages.form.sections import MountOption, MountRow
 from deployments.pages.form.summary import DeployFormOptions
 from deployments.selectors import ID_SHORT, list_deployments
 

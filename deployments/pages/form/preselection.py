@@ -11,11 +11,9 @@ from deployments.app_templates.rules import IMAGE
 from deployments.machines.messages import PoolRequest
 from deployments.machines.views import load_visible_pool
 from deployments.pages.form import rules
-from deployments.pages.form.draft import DeploymentDraft
-from deployments.pages.form.job_folder import RESULTS
+from deployments.pages.form.draft import RESULTS, DeploymentDraft
 from deployments.pages.form.page import PLAN
-from deployments.pages.form.recent_bids import RecentBids
-from deployments.pages.form.summary import DeployFormOptions, DraftPlanner
+from deployments.pages.form.summary import DeployFormOptions, DraftPlanner, RecentBids
 from node.actors.invocation import can_invoke
 
 FEWER_CORES: Final = (0.5, 0.25)

@@ -1,12 +1,24 @@
-"""The answer to a draft: where it would run, whose machine that is, the price, and whether it fits. Holds nothing."""
+"""The summary of a draft, from recent bids: where it would run, its price, whether it fits, and the GPU tiles.
 
-from collections.abc import Sequence
+A request for a plan holds nothing at the other site. It names amounts and abilities, but no name, image or command,
+so most keystrokes lead to a request whose answer is known already.
+"""
+
+import hashlib
+import json
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from typing import Any, Final
+
+from django.core.cache import cache
 
 from capabilities.models import Identity, Team
 from capabilities.people.services import get_visible_team
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.units import GIB
+from deployments.bids.rules.signed import GpuKind
 from deployments.bids.services.bidding import compute_demand
 from deployments.consent.selectors import resolve_allowed_sites
 from deployments.costs.price_forms import format_shown_price
@@ -14,8 +26,6 @@ from deployments.ensemble.parse import parse_ensemble
 from deployments.ensemble.problems import Problem
 from deployments.ensemble.secrets import list_ensemble_secrets
 from deployments.pages.form import rules
-from deployments.pages.form.array_fields import ArrayFields
-from deployments.pages.form.cards import CardTile, list_card_tiles
 from deployments.pages.form.draft import DeploymentDraft
 from deployments.pages.form.machine_choices import (
     MachineChoice,
@@ -25,10 +35,10 @@ from deployments.pages.form.machine_choices import (
     iter_lent_machine_choices,
     list_own_machine_choices,
 )
-from deployments.pages.form.recent_bids import RecentBids
 from deployments.pages.form.rules import Fit
-from deployments.placement.choice import parse_bid_price
-from deployments.plans.plan import PlacementPlan, plan_placement
+from deployments.pages.form.sections import ArrayFields
+from deployments.placement.choice import PricedBid, parse_bid_price
+from deployments.plans.plan import PlacementPlan, plan_placement, send_bid_request
 from deployments.rules.consent import Machines
 from deployments.rules.reasons import describe_reason
 from deployments.secrets.rules.generated import is_generated_secret
@@ -36,14 +46,63 @@ from deployments.secrets.selectors import load_usable_secrets
 from deployments.submission.compose_file import translate_if_compose
 from deployments.submission.submitted_file import parse_submitted_file
 from deployments.volumes.descriptions import VolumeDescription, describe_volumes
-from node.machines.rules.resources import sum_resource_amounts
+from node.machines.rules.resources import Gpu, Resources, sum_resource_amounts
 from node.machines.services.hardware import usage_of
 from node.models import Peer
 from node.pages.rules.formats import format_core_number, format_count, format_gib
-from node.profile.rules.money import HourlyTotal, parse_money_or_none
+from node.profile.rules.money import HourlyTotal, InvalidSettingError, Rates, parse_money_or_none
 from node.selectors import get_own_site_name, host_node
 
 NOTES_MAX = 3
+
+KEPT_S: Final = 30
+# All forms of this site together send one site at most so many requests in `KEPT_S`.
+REQUESTS_MAX: Final = 20
+
+
+class RecentBids:
+    """Gives a plan the recent answer of a site to the same request, and asks only if there is none.
+
+    Without `may_request` it never waits for another site. With `refresh` it replaces the recent answers, as a
+    submission needs the current price. `unasked` has the DIDs of the sites whose answer is missing.
+    """
+
+    def __init__(self, *, may_request: bool, refresh: bool = False) -> None:
+        self._may_request = may_request
+        self._refresh = refresh
+        self.unasked: set[str] = set()
+
+    def __call__(self, peer: Peer, request: Mapping[str, Any]) -> Any:
+        """Return the site's answer to a bid request. Raise Refusal if there is none."""
+        digest = hashlib.sha256(json.dumps(request, sort_keys=True).encode()).hexdigest()
+        key, silent = f"form-bids:{peer.did}:{digest}", f"form-silent:{peer.did}"
+        if not self._refresh and (cached := cache.get(key)) is not None:
+            return cached
+        # Otherwise each size would wait for a site that is down.
+        if reason := cache.get(silent):
+            raise Refusal("no_answer", reason)
+        if not (self._may_request and (self._refresh or _take_request_slot(peer))):
+            self.unasked.add(peer.did)
+            raise Refusal("no_answer", "it has not been asked yet")
+        try:
+            response = send_bid_request(peer, request)
+        except Refusal as refusal:
+            cache.set(silent, refusal.detail, KEPT_S)
+            raise
+        cache.set(key, response, KEPT_S)
+        return response
+
+
+@dataclass(frozen=True, slots=True)
+class CardTile:
+    """One kind of card on all machines, and the size that asks for it. `price` is that of the whole size."""
+
+    size: rules.SizePreset
+    name: str
+    memory_bytes: int = 0
+    free: int = 0
+    offered: int = 0
+    price: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -326,3 +385,63 @@ class DraftPlanner:
                 send=self.bids,
             )
         return self._made[source]
+
+
+def list_card_tiles(draft: DeploymentDraft, bids: Iterable[PricedBid]) -> list[CardTile]:
+    """Return a tile for each kind of card that the bidding machines offer, the smallest first."""
+    if not rules.has_gpu_size(draft.template):
+        return []
+    offers = defaultdict[tuple[int, str], list[tuple[GpuKind, PricedBid]]](list)
+    for bid in {bid.node.peer_id: bid for bid in bids}.values():
+        for kind in bid.terms.gpus:
+            offers[kind.vram_bytes, kind.name].append((kind, bid))
+    tiles, seen_names = [], set[str]()
+    for (memory_bytes, name), machines in sorted(offers.items()):
+        # Some models are sold in two sizes.
+        card = f"{name}:{memory_bytes >> 20}MiB" if name in seen_names else name
+        seen_names.add(name)
+        size = rules.make_card_size(draft.template, card)
+        pricing = [bid for kind, bid in machines if kind.free] or [bid for _, bid in machines]
+        tiles.append(
+            CardTile(
+                size=size,
+                name=name,
+                memory_bytes=memory_bytes,
+                free=sum(kind.free for kind, _ in machines),
+                offered=sum(kind.offered for kind, _ in machines),
+                price=_describe_lowest_price(size, pricing),
+            )
+        )
+    # The choice stays in view until the person makes another one.
+    if draft.size.startswith(rules.CARD_PREFIX) and all(tile.size.key != draft.size for tile in tiles):
+        chosen = rules.make_card_size(draft.template, draft.values["gpus"])
+        tiles.append(CardTile(chosen, chosen.title))
+    return tiles
+
+
+def _describe_lowest_price(size: rules.SizePreset, bids: Sequence[PricedBid]) -> str:
+    """Return nothing where prices cannot be compared. A machine of this site costs its people nothing."""
+    if any(not bid.node.site or not (bid.terms.rates or bid.terms.price) for bid in bids):
+        return "No charge"
+    resources = Resources(round(size.cores * 100), round(size.ram * GIB), round(size.disk * GIB), (Gpu(),))
+    try:
+        prices = {
+            Rates.parse(bid.terms.rates or bid.terms.price).compute_hourly_price(resources) for bid in bids
+        }
+    except InvalidSettingError:
+        return ""
+    lowest = min(prices, key=lambda price: price.amount)
+    if not lowest.amount:
+        return "No charge"
+    if any(price.currency != lowest.currency for price in prices):
+        return ""
+    return f"{'from ' if len(prices) > 1 else ''}{lowest.words}/h"
+
+
+def _take_request_slot(peer: Peer) -> bool:
+    key = f"form-asked:{peer.did}"
+    cache.add(key, 0, KEPT_S)
+    try:
+        return cache.incr(key) <= REQUESTS_MAX
+    except ValueError:  # the count has expired just now
+        return True

@@ -1,15 +1,18 @@
-"""The page "New deployment". Each of its buttons sends the whole form, so it works without scripts."""
+"""The page "New deployment" and its gallery of templates. Buttons send the whole form, so it needs no scripts."""
 
 import re
+from collections import Counter
 from dataclasses import replace
+from typing import Final
 
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
 from django.core.exceptions import PermissionDenied
-from django.http import HttpRequest, HttpResponse, JsonResponse
+from django.core.paginator import Paginator
+from django.http import Http404, HttpRequest, HttpResponse, JsonResponse
 from django.shortcuts import get_object_or_404, redirect, render
 from django.views.decorators.debug import sensitive_post_parameters
-from django.views.decorators.http import require_POST
+from django.views.decorators.http import require_POST, require_safe
 
 from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
@@ -19,7 +22,16 @@ from deployments.allowances.views import (
     has_allowance_reason,
     list_grantable_from_source,
 )
+from deployments.app_templates.catalogue import LOGO_TYPES
+from deployments.app_templates.folder import fetch_template_folder
+from deployments.app_templates.library import (
+    add_verdicts,
+    find_logo_file,
+    list_template_cards,
+    search_template_cards,
+)
 from deployments.app_templates.rules import FOLDER
+from deployments.browse.responses import SANDBOX_CSP
 from deployments.chains.rules import parse_after_options
 from deployments.chains.visibility import list_visible_waits
 from deployments.compose.allowance_notes import merge_allowance_notes
@@ -33,7 +45,6 @@ from deployments.ensemble.secrets import list_ensemble_secrets
 from deployments.formats.attached_compose_file import attach_compose_file
 from deployments.pages.editor import list_editor_problems
 from deployments.pages.examples import load_examples
-from deployments.pages.form.array_fields import ARRAY_NEW, ArrayFields
 from deployments.pages.form.draft import (
     FORM,
     TEXT,
@@ -43,8 +54,8 @@ from deployments.pages.form.draft import (
     read_posted_draft,
     start_draft,
 )
-from deployments.pages.form.mounts import read_mount_rows
 from deployments.pages.form.page import (
+    ICONS,
     NEW,
     PLAN,
     SCHEDULE_SET,
@@ -54,9 +65,9 @@ from deployments.pages.form.page import (
 )
 from deployments.pages.form.predecessors import format_results_choice, format_waits
 from deployments.pages.form.preselection import preselect_project, preselect_size
-from deployments.pages.form.recent_bids import RecentBids
 from deployments.pages.form.repository import translate_repository
-from deployments.pages.form.summary import DeployFormOptions, DraftPlanner
+from deployments.pages.form.sections import ARRAY_NEW, ArrayFields, read_mount_rows
+from deployments.pages.form.summary import DeployFormOptions, DraftPlanner, RecentBids
 from deployments.rules import states
 from deployments.rules.consent import CONSENT_NEEDED, Machines
 from deployments.rules.overrides import Setting
@@ -64,7 +75,7 @@ from deployments.schedules.rules import has_same_times
 from deployments.secrets.selectors import load_usable_secrets
 from deployments.secrets.services import list_missing_secrets
 from deployments.selectors import visible_to
-from deployments.sharing.values import may_read_values
+from deployments.sharing.checks import may_read_values
 from deployments.statements.groups import format_subject
 from deployments.submission.compose_file import translate_if_compose
 from node.actors.invocation import can_invoke
@@ -81,6 +92,8 @@ PLAN_LABELS = {
     "guest_results": "held by guests' results",
     "used_by_others": "used by other programs on the machine",
 }
+
+CARDS_A_PAGE: Final = 48
 
 
 @sensitive_post_parameters("secret-value")
@@ -424,3 +437,39 @@ def _render_form(
     options = options or _read_options(request)
     context = build_form_context(request, draft, options, may_request="plan" in more) | more
     return render(request, "deployments/new.html", context, status=status)
+
+
+@require_safe
+@login_required
+def gallery(request: HttpRequest) -> HttpResponse:
+    """Show the templates that match a search, by groups."""
+    search, group = request.GET.get("q", "")[:200], request.GET.get("group", "")
+    folder = fetch_template_folder()
+    matches = search_template_cards(list_template_cards(folder), search)
+    shown = [card for card in matches if card.is_in_group(group)]
+    page = Paginator(shown, CARDS_A_PAGE).get_page(request.GET.get("page"))
+    context = {
+        "search": search,
+        "group": group,
+        "groups": sorted(Counter(card.category for card in matches).items()),
+        "total": len(matches),
+        "on": request.GET.get("on", ""),
+        "page": page,
+        "cards": [(card, ICONS.get(card.name, "box")) for card in add_verdicts(folder, list(page))],
+    }
+    return render(request, "deployments/gallery.html", context)
+
+
+@require_safe
+@login_required
+def logo(request: HttpRequest, catalogue: str, name: str) -> HttpResponse:
+    """Return a logo. An SVG can have scripts and links, so a browser may use it only as a picture."""
+    if (file := find_logo_file(fetch_template_folder(), catalogue, name)) is None:
+        raise Http404
+    headers = {
+        "Content-Security-Policy": f"{SANDBOX_CSP}; style-src 'unsafe-inline'; img-src data:",
+        "Content-Disposition": "attachment",
+        "X-Content-Type-Options": "nosniff",
+        "Cache-Control": "private, max-age=86400",
+    }
+    return HttpResponse(file.read_bytes(), content_type=LOGO_TYPES[file.suffix], headers=headers)

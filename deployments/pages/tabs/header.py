@@ -17,21 +17,21 @@ from deployments.addresses.selectors import Publication, list_publications
 from deployments.addresses.visits import ensure_web_address
 from deployments.allocations.selectors import list_gpu_models
 from deployments.arrays.selectors import arrays_visible_to
-from deployments.jobs.periods import load_job_periods
 from deployments.jobs.rules.periods import JobPeriods
+from deployments.jobs.selectors import load_job_periods
 from deployments.models import ARRAY_SERIES_PREFIX, Allocation, Array, Deployment, Schedule, WebAddress
 from deployments.pages.detail import DeploymentPage
-from deployments.pages.rules.remedies import CHANGE, LOG, QUEUE, START, choose_remedy, failed_for_capacity
+from deployments.pages.rules import CHANGE, LOG, QUEUE, START, choose_remedy, failed_for_capacity
 from deployments.pages.tabs.addresses import INFO, build_deployment_urls, build_permalink
+from deployments.results.checkpoints import filter_jobs_starting_empty
 from deployments.results.copies import find_offline_results
-from deployments.results.empty_starts import filter_jobs_starting_empty
 from deployments.rules import states
 from deployments.rules.reasons import exceeds_all_machines
 from deployments.rules.sharing import Level
 from deployments.selectors import describe_access_denial, load_share_levels
+from deployments.sharing.checks import format_visible_command, may_read_values
 from deployments.sharing.selectors import SharingParty, list_colleague_names, list_sharing_parties
 from deployments.sharing.teams import list_permitted_teams
-from deployments.sharing.values import format_visible_command, may_read_values
 from deployments.updates.pages.corrected_files import UnfinishedJob
 from deployments.versions.selectors import find_job_spec, find_readable_ensemble
 from node.actors import invocation

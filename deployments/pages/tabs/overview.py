@@ -14,10 +14,10 @@ from deployments.costs.services.prices import load_hourly_prices
 from deployments.ensemble.model import AllocationSpec, AutoscaleSpec, ResourceSpec, VolumeSpec
 from deployments.ensemble.replica_expansion import group_by_service
 from deployments.ensemble.workload.model import Workload
-from deployments.jobs.rules.repetitions import list_stated_facts
+from deployments.jobs.rules.timeline_text import list_stated_facts
 from deployments.models import Allocation, AllocationSample, DeploymentEvent
 from deployments.pages.detail import LAUNCH, DeploymentPage
-from deployments.pages.rules.load import WINDOW_S, ReplicaReading, ServiceLoad, compute_service_load
+from deployments.pages.rules import WINDOW_S, ReplicaReading, ServiceLoad, compute_service_load
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.versions.selectors import find_readable_ensemble, load_scaled_ensemble

@@ -17,8 +17,7 @@ from django.views.decorators.http import require_http_methods, require_safe
 from capabilities.caller import get_caller_address, get_caller_identity
 from capabilities.rules.refusal import Refusal
 from deployments.addresses.traffic import summarize_traffic
-from deployments.allocations.requests import get_allocation_or_404
-from deployments.allocations.views import STATS, load_usage_rows
+from deployments.allocations.views import STATS, get_allocation_or_404, load_usage_rows
 from deployments.allowances.views import has_allowance_reason, list_grantable_allowances
 from deployments.browse.views import render_files_page
 from deployments.chains.views import load_pipeline
@@ -28,9 +27,8 @@ from deployments.exec.rules import SSH_SUFFIX
 from deployments.exec.services import EXEC
 from deployments.hooks.behaviors import build_hook_info
 from deployments.hooks.selectors import may_have_hook
-from deployments.jobs.progress_selectors import load_job_progress
-from deployments.jobs.rules.strips import build_strip_chart
-from deployments.jobs.use import load_job_use
+from deployments.jobs.rules.periods import build_strip_chart
+from deployments.jobs.selectors import load_job_progress, load_job_use
 from deployments.models import Deployment
 from deployments.notices.last_seen import record_owner_view
 from deployments.pages.tabs.addresses import INFO
@@ -46,8 +44,8 @@ from deployments.rules import states
 from deployments.rules.pins import load_pins
 from deployments.selectors import describe_access_denial, visible_to
 from deployments.services.succession import find_succession_status
-from deployments.sharing.values import get_visible_source
-from deployments.shells.opening import is_open_to_shell
+from deployments.sharing.checks import get_visible_source
+from deployments.shells.services import is_open_to_shell
 from deployments.versions.selectors import find_readable_ensemble
 from node.actors import invocation
 from node.machines.selectors import WINDOWS

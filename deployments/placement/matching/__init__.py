@@ -24,8 +24,14 @@ from deployments.placement.matching.explanations import (
     explain_bids,
     list_conflicting_constraints,
 )
-from deployments.placement.matching.links import Link, Links
-from deployments.placement.matching.model import CostedOffer, NodeDemand, Placement, PlacementProblem
+from deployments.placement.matching.model import (
+    CostedOffer,
+    Link,
+    Links,
+    NodeDemand,
+    Placement,
+    PlacementProblem,
+)
 from deployments.placement.matching.search import solve_placement
 
 __all__ = [

@@ -15,7 +15,7 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity, Team
 from deployments.models import Deployment, QueueGroup, UsageHour
-from deployments.queue.rules.fairness import (
+from deployments.queue.rules import (
     FairShareGroup,
     FairShareRequest,
     HeldResources,

@@ -21,7 +21,7 @@ from deployments.bids.services.constraints import build_deployment_bid_request
 from deployments.bids.services.rounds import has_recent_broken_bid, select_sites_for_bids
 from deployments.ensemble.model import Ensemble
 from deployments.models import AcceptedSite, BidRequest, Deployment
-from deployments.queue.rules.fairness import ARRIVAL
+from deployments.queue.rules import ARRIVAL
 from deployments.queue.services.fairness import DEMAND, build_group_key, compute_queue_order
 from deployments.queue.services.turns import BEHIND, SHORTAGES, QueueSnapshot
 from deployments.queue.statements import LeftQueue, RightToDeployLost, build_queue_reason

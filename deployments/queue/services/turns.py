@@ -1,6 +1,9 @@
-"""The queue of a site at one moment: whose turn it is, and who waits for whom."""
+"""The queue of a site at one moment: who holds resources until when, whose turn it is, and who waits for whom."""
 
-from collections.abc import Mapping, Sequence
+import math
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
 from typing import Final, Self
 from uuid import UUID
 
@@ -10,17 +13,24 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.snapshot import cache_reads, group_reads
 from deployments.bids.services.predecessors import list_pending_predecessors
 from deployments.bids.services.rounds import list_local_nodes
-from deployments.models import Deployment
-from deployments.queue.rules.backfill import CapacityForecast, QueuedDemand, schedule_queue
-from deployments.queue.services.endings import forecast_releases
-from deployments.queue.services.holdings import load_holdings
-from deployments.rules.demand import Demand, FreeCapacity, exceeds_total_capacity
+from deployments.models import Allocation, Deployment
+from deployments.queue.rules import CapacityForecast, ExpectedRelease, QueuedDemand, schedule_queue
+from deployments.rules import states
+from deployments.rules.demand import LASTS, Demand, FreeCapacity, exceeds_total_capacity
 from deployments.rules.reasons import RESULTS_STORE, VOLUME_HERE
 from node.machines.rules.hardware import UsageDocument
 from node.machines.rules.resources import Resources
-from node.machines.rules.succession import Claimant, LedgerHolder, Predecessors
+from node.machines.rules.succession import (
+    Claimant,
+    LedgerAccount,
+    LedgerEntry,
+    LedgerHolder,
+    Predecessors,
+    compute_resource_excess,
+)
+from node.machines.services.balance import build_ledger_account
 from node.machines.services.ledger import NOBODY_AHEAD, QueueAhead, find_free_capacity
-from node.models import Node
+from node.models import Node, PortReservation, Reservation
 from node.pages.rules.formats import format_time_span
 
 # Reasons with these checks are a lack of resources. Nobody knows when others pass, such as opening hours.
@@ -181,3 +191,97 @@ class QueueSnapshot:
 def list_available_executors(node: Node) -> frozenset[str]:
     """Return the node's executors that are available now; no resources are kept for deployments that need others."""
     return frozenset(name for name, state in node.executors.items() if state.get("available"))
+
+
+@dataclass(frozen=True, slots=True)
+class Holdings:
+    """The lines of one node. `ports` and `expiries` are by allocation."""
+
+    account: LedgerAccount
+    ports: Mapping[str, set[int]]
+    expiries: Mapping[str, datetime | None]
+
+    def without(self, holders: Collection[LedgerHolder]) -> Holdings:
+        """Return the holdings once these deployments have ended."""
+        return replace(self, account=self.account.without_holders(holders))
+
+    def compute_freed(self, holders: Collection[LedgerHolder]) -> tuple[Resources, frozenset[int]]:
+        """Return the amount and the ports that become free when these deployments end: not what others inherit."""
+        rest = self.without(holders)
+        return compute_resource_excess(
+            self.account.compute_peak_held(), rest.account.compute_peak_held()
+        ), self.list_taken_ports() - rest.list_taken_ports()
+
+    def find_lent_resources(self, claimant: Claimant) -> tuple[Resources, frozenset[int]] | None:
+        """Return the amount and the ports that are free only for the claimant; None if there are none."""
+        apart = self.account.list_never_concurrent(claimant)
+        return self.compute_freed(apart) if apart else None
+
+    def list_taken_ports(self) -> frozenset[int]:
+        """Return the ports that have a holder or an heir."""
+        entries = self.account.list_entries(self.account.entries)
+        return frozenset(port for entry in entries for port in self.ports.get(entry.allocation_id, ()))
+
+
+def load_holdings(nodes: Sequence[Node], now: datetime) -> dict[UUID, Holdings]:
+    """Return the holdings of each node, with two queries."""
+    ports: dict[str, set[int]] = {}
+    for name, port in PortReservation.objects.filter(node__in=nodes).values_list("allocation_id", "port"):
+        ports.setdefault(name, set()).add(port)
+    lines = list(Reservation.objects.filter(node__in=nodes))
+    expiries = {line.allocation_id: line.expires_at for line in lines}
+    return {
+        node.pk: Holdings(
+            build_ledger_account((line for line in lines if line.node_id == node.pk), now), ports, expiries
+        )
+        for node in nodes
+    }
+
+
+def forecast_releases(holdings: Mapping[UUID, Holdings], now: datetime) -> dict[UUID, list[ExpectedRelease]]:
+    """Return for each node what is freed there at which time, without workloads that may run for ever.
+
+    Jobs of other sites count, too. The number of queries does not depend on that of the nodes.
+    """
+    ends = dict(_iter_allocation_deadlines(list(holdings), now))
+    soon = now + timedelta(seconds=NUMBERS.allocation_stop_grace_s)
+    return {node_id: list(_iter_node_releases(held, ends, soon)) for node_id, held in holdings.items()}
+
+
+def _iter_node_releases(
+    held: Holdings, ends: Mapping[str, datetime | None], soon: datetime
+) -> Iterator[ExpectedRelease]:
+    def compute_end(entry: LedgerEntry) -> float:
+        # A line without an allocation is kept for a bid, until it expires.
+        at = ends.get(entry.allocation_id, held.expiries[entry.allocation_id])
+        return math.inf if at is None else max(at, soon).timestamp()
+
+    account = held.account
+    sharing = set(account.lenders).union(*account.lenders.values())
+    sharing |= {entry.holder for entry in account.list_entries(account.entries) if entry.lenders}
+    for entry in account.list_entries(account.entries.keys() - sharing):
+        if (at := compute_end(entry)) < math.inf:
+            yield ExpectedRelease(at, entry.amount, frozenset(held.ports.get(entry.allocation_id, ())))
+    # In a succession, an end frees only what no other needs.
+    for at, holder in sorted((max(map(compute_end, account.entries[sharer])), sharer) for sharer in sharing):
+        if at < math.inf:
+            yield ExpectedRelease(at, *held.compute_freed({holder}))
+            held = held.without({holder})
+
+
+def _iter_allocation_deadlines(nodes: Sequence[UUID], now: datetime) -> Iterator[tuple[str, datetime | None]]:
+    """Yield for each allocation on the nodes when it has ended, None if nobody knows."""
+    rows = Allocation.objects.filter(node__in=nodes).exclude(status__in=states.ALLOCATION_TERMINAL)
+    of_whole = f"deployment__demand__{LASTS}"
+    for name, attempt, created_at, started_at, own_s, desired, running_at, whole_s in rows.values_list(
+        "pk", "attempt", "created_at", "started_at", "max_duration_s",
+        "deployment__desired", "deployment__running_at", of_whole,
+    ):  # fmt: skip
+        if desired == states.Desired.STOP:
+            yield name, now
+            continue
+        # The limit of a task that is tried again counts from its first attempt.
+        began = created_at if attempt > 1 else started_at or now
+        deadlines = [began + timedelta(seconds=own_s)] if own_s else []
+        deadlines += [(running_at or now) + timedelta(seconds=whole_s)] if whole_s else []
+        yield name, min(deadlines, default=None)

@@ -17,7 +17,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.costs.services.budgets import compute_budget_share_s
 from deployments.models import Part
 from deployments.remote.messages import StateRequest
-from deployments.remote.services.leases import load_part_lease
+from deployments.remote.services.parts import load_part_lease
 from deployments.rules.paths import build_ensemble_path
 from node.models import Peer
 from node.peers.selectors.names import get_site_name

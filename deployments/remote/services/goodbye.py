@@ -13,10 +13,9 @@ from capabilities.rules.refusal import Refusal
 from deployments.costs.services.budgets import compute_budget_share_s
 from deployments.models import Allocation, Deployment, Job, Part
 from deployments.models.deployment import EXPECTED_TO_RUN
-from deployments.remote.goodbye_messages import GoodbyeResponse, RunningWork
-from deployments.remote.rules.offline import resolve_offline_limit_s
-from deployments.remote.services.leases import load_part_lease
-from deployments.remote.services.parts import list_site_machines
+from deployments.remote.messages import GoodbyeResponse, RunningWork
+from deployments.remote.rules import resolve_offline_limit_s
+from deployments.remote.services.parts import list_site_machines, load_part_lease
 from deployments.remote.services.reports import stop_job_of_ended_site
 from deployments.rules import states
 from deployments.rules.events import EventKind
@@ -24,7 +23,7 @@ from deployments.selectors import allocations_visible_to
 from deployments.services.stop import ADVANCE_TASK
 from deployments.services.timeline import record_timeline_event
 from deployments.statements.availability import LendingSiteShutDown
-from node.hosts.rules.lease import get_own_leader_term
+from node.hosts.rules import get_own_leader_term
 from node.peers.models import Peer
 from node.peers.services.peers import record_peer_shutdown
 from node.peers.services.sending import PeerRequest, ask_many

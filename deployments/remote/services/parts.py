@@ -1,25 +1,34 @@
-"""The orchestrator's rows of parts: each changed wish raises a generation, and wakes the worker that tells the site.
+"""The orchestrator's rows of parts, and their leases. Each change raises a generation and wakes a worker.
 
 The caller holds the lock of the deployment's row.
 """
 
+import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime
 from uuid import UUID
 
+from django.conf import settings
 from django.db.models import F, Q, QuerySet
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from deployments.allocations.services.kept_containers import KEEPS_CONTAINER
 from deployments.bids.rules.signed import BidTerms
 from deployments.bids.services.bid_terms import resolve_public_hosts
 from deployments.ensemble.parts import build_address_variables
 from deployments.models import PAUSED, Allocation, Bid, Deployment, Part
-from deployments.remote.rules.desired_state import choose_desired_to_send
-from deployments.remote.rules.leases import compute_lease_slack
-from deployments.remote.rules.offline import merge_offline_limits
-from deployments.remote.rules.parts import derive_requested_part_state, starts_new_work
+from deployments.remote.rules import (
+    LeasedInstance,
+    PartLease,
+    choose_desired_to_send,
+    compute_lease_slack,
+    derive_requested_part_state,
+    merge_offline_limits,
+    starts_new_work,
+)
 from deployments.remote.services.routing import resolve_reported_host
+from deployments.rules import states
 from deployments.rules.failures import Cause
 from deployments.rules.states import Desired, PartState, awaits_resume
 from deployments.versions.selectors import load_version_allocations
@@ -188,3 +197,25 @@ def map_local_node_hosts(nodes: Iterable[UUID]) -> Mapping[UUID, str]:
     """Return the host of the public ports for those of `nodes` that belong to this site."""
     keys = set(nodes)
     return resolve_public_hosts(Node.objects.filter(pk__in=keys)) if keys else {}
+
+
+def load_part_lease(part: Part) -> PartLease:
+    """Read the lease of a part."""
+    live = list_part_instances(part).filter(leased=True).exclude(status__in=states.ALLOCATION_TERMINAL)
+    rows = live.values_list("name", "version_id", "desired")
+    leased = [
+        LeasedInstance(
+            load_version_allocations(version)[name].redeploy, desired in (Desired.STANDBY, Desired.RUN)
+        )
+        for name, version, desired in rows
+    ]
+    return PartLease(leased, part.heard_at, _compute_lease_length_s(), part.slack)
+
+
+def _compute_lease_length_s() -> float:
+    """Return the length of a lease: longer than usual before a planned absence of this site."""
+    try:
+        left = float(settings.DMS_HOME.absent_until_file.read_text()) - time.time()
+    except OSError, ValueError:
+        left = 0.0
+    return max(NUMBERS.job_lease_s, left)

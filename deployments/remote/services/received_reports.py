@@ -1,12 +1,13 @@
-"""The orchestrator copies the reports of providers into the facts of its instances.
+"""The orchestrator receives the bids and reports of providers, and copies the reports into its instances.
 
 Each report has the complete state, so only the newest one matters; others may be lost or arrive out of order. The
 caller holds the lock of the deployment's row.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from datetime import datetime, timedelta
+from typing import Any
 
 from django.db import transaction
 from django.db.models import Exists, OuterRef, Q, QuerySet
@@ -16,7 +17,9 @@ from capabilities.rules.statements import PlainText, Statement
 from deployments.allocations.rules.recovery import may_run_again
 from deployments.allocations.services.lifecycle import write_off_allocations
 from deployments.allocations.services.recovery import wake_restarting_group
-from deployments.costs.services.mirror import (
+from deployments.bids.services.rounds import record_site_bids
+from deployments.bids.services.sampling import explain_unsolicited_bid
+from deployments.costs.services.meter import (
     record_reported_spans,
     record_span_ends,
 )
@@ -24,22 +27,24 @@ from deployments.ensemble.graph import map_cross_node_dependencies
 from deployments.formats.answers import GivenPort
 from deployments.jobs.progress_services import store_progress_bar
 from deployments.machines.loss import record_node_lost, record_node_return
-from deployments.models import Allocation, Deployment, Part
+from deployments.models import Allocation, BidRequest, Deployment, Part
 from deployments.networks.orchestrator import accept_site_subnet_reports
 from deployments.placement.commit import assign_ports
 from deployments.remote.messages import JobState
-from deployments.remote.rules.parts import derive_confirmed_part_state
-from deployments.remote.rules.report_interpretation import (
+from deployments.remote.rules import (
     JobReport,
+    ObservedState,
+    RemoteInstanceReport,
     StoredInstance,
+    derive_confirmed_part_state,
     interpret_instance_report,
 )
-from deployments.remote.rules.reports import ObservedState, RemoteInstanceReport
-from deployments.remote.services.leases import load_part_lease
+from deployments.remote.services.grants import grant_ensemble_access
 from deployments.remote.services.parts import (
     choose_instance_desired,
     list_part_instances,
     list_site_machines,
+    load_part_lease,
     wake_part_sender,
 )
 from deployments.remote.services.routing import resolve_reported_host
@@ -66,6 +71,7 @@ from deployments.rules.states import (
     awaits_resume,
 )
 from deployments.services.deadlines import record_start_progress
+from deployments.services.stop import ADVANCE_TASK
 from deployments.services.timeline import (
     broadcast_deployment_change,
     record_timeline_event,
@@ -414,3 +420,51 @@ def _build_status_event(row: Allocation) -> Statement:
             end = build_end_cause(row.reason, row.detail, row.exit_code)
             return AttemptFailed(service, machine, end, is_remote=True)
     return ServiceStopped(service, machine, is_remote=True)
+
+
+def receive_site_bids(
+    did: str, ensemble_id: str, nonce: int, document: Mapping[str, Any], now: datetime
+) -> str:
+    """Store the bids of a site for an open round; return why they do not count, empty if they do."""
+    request = BidRequest.objects.filter(deployment_id=ensemble_id, round=nonce).first()
+    if request is None:
+        return f"this site has no round {nonce} for ensemble {ensemble_id[:8]}"
+    if request.closed_at is not None:
+        return "the round is closed"
+    peer = Peer.objects.filter(did=did).first()
+    if peer is None:
+        return "this site was not asked"
+    if did not in request.asked and (reason := explain_unsolicited_bid(request, peer)):
+        return reason
+    if request.bids.filter(node__site=did).exists():
+        return "it has bid in this round already"
+    record_site_bids(request, peer, document)
+    return ""
+
+
+def receive_job_report(did: str, report: JobState, now: datetime) -> str:
+    """Store a report; return why its job is no longer wanted, empty if it still is."""
+    ensemble = f"ensemble {report.ensemble_id[:8]}"
+    with transaction.atomic():
+        rows = Deployment.objects.select_for_update(no_key=True).filter(
+            pk=report.ensemble_id, delete_wanted=False
+        )
+        deployment = rows.first()
+        if deployment is None:
+            return f"{ensemble} no longer exists here"
+        part = deployment.parts.filter(site=did, epoch=report.epoch).first()
+        if part is None:
+            return f"round {report.epoch} of {ensemble} was not given to this site"
+        unreached = bool(part.tries)  # taking the report forgets the tries
+        apply_job_report(part, report, now)
+        if deployment.unreconciled:
+            enqueue_on_commit(ADVANCE_TASK, deployment.pk, queue="orchestrator")
+        if part.state not in (Part.State.REVERTING, Part.State.ENDED):
+            grant_ensemble_access(did, deployment.pk)
+        elif report.status not in states.TERMINAL:
+            # The part that is under way says which instances are retired, and only those finish their answers.
+            update_pending = part.state == Part.State.REVERTING and part.behind and not unreached
+            return "" if update_pending else f"round {report.epoch} of {ensemble} is over"
+        elif part.state == Part.State.REVERTING:
+            wake_part_sender(part)  # only the answer to this site's message ends the part
+    return ""

@@ -17,9 +17,9 @@ from deployments.costs.services.meter import list_span_ends_to_report, list_span
 from deployments.jobs.rules.progress import load_progress_bar
 from deployments.machines.selectors import find_offline_time
 from deployments.models import Allocation, Deployment, Job
-from deployments.networks.provider import collect_router_reports
+from deployments.networks.services import collect_router_reports
 from deployments.remote.messages import JobState, Wanted
-from deployments.remote.rules.reports import COLUMNS, ObservedState, RemoteInstanceReport
+from deployments.remote.rules import COLUMNS, ObservedState, RemoteInstanceReport
 from deployments.remote.services.jobs import list_reportable_instances, request_job_stop
 from deployments.rules import states
 from deployments.rules.pins import load_pins

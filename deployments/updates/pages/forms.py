@@ -14,7 +14,7 @@ from deployments.ensemble.text.shorthand import (
     parse_port_shorthand,
     parse_volume_shorthand,
 )
-from deployments.pages.rules.settings import (
+from deployments.pages.rules import (
     parse_variable_lines,
     read_service_settings,
     write_service_settings,

@@ -1,7 +1,11 @@
 """The pages "Change", "Continue", "Versions" and "Roll back". A text is not applied before its review was shown."""
 
+import re
+import shlex
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
+from functools import cached_property
 
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
@@ -18,16 +22,20 @@ from deployments.allowances.views import grant_posted_allowances, list_grantable
 from deployments.consent.views import accept_posted_sites
 from deployments.costs.price_forms import format_shown_price, require_shown_price
 from deployments.costs.views.prices import invoke_with_answers
+from deployments.ensemble.model import Ensemble
 from deployments.ensemble.parse import parse_ensemble
+from deployments.ensemble.text.editing import KeyPath, parse_literal_yaml, set_yaml_values
+from deployments.ensemble.text.placeholders import unescape_placeholders
 from deployments.formats.attached_compose_file import attach_compose_file
 from deployments.models import Deployment, Version
 from deployments.pages.editor import convert_to_ensemble_text, list_editor_problems
+from deployments.pages.rules import parse_variable_lines, read_service_settings
 from deployments.pages.tabs.header import DeploymentHeader
 from deployments.rules.overrides import list_edited_settings
 from deployments.selectors import describe_access_denial, visible_to
+from deployments.submission.kept_options import build_placement_edits
 from deployments.updates import selectors
 from deployments.updates.messages import NUMBER_MAX, ChangePlanResponse
-from deployments.updates.pages.compose_text import ComposeEditor, express_version_as_compose
 from deployments.updates.pages.corrected_files import UnfinishedJob
 from deployments.updates.pages.forms import (
     ServiceForm,
@@ -35,15 +43,10 @@ from deployments.updates.pages.forms import (
     bind_service_forms,
     build_service_forms,
 )
-from deployments.updates.pages.review import (
-    VersionDraft,
-    group_difference_lines,
-    list_allocations_with_gap,
-    rebase_draft,
-)
-from deployments.updates.rules.text_diff import TextDifference, compute_text_difference
-from deployments.updates.selectors import UPDATE
-from deployments.versions.selectors import load_version_ensemble
+from deployments.updates.rules.difference import Difference, Fate, Item
+from deployments.updates.rules.text_diff import TextDifference, compute_text_difference, merge_three_way
+from deployments.updates.selectors import UPDATE, Entry, build_history_entries, defer_version_documents
+from deployments.versions.selectors import find_compose_file, load_version_ensemble
 from deployments.versions.services import compute_next_version_number
 from node.pages.requests import (
     flash_refusals,
@@ -59,6 +62,89 @@ CONFLICT = "version_conflict"
 UPDATE_ACTS = {"promote": "The update goes on.", "cancel": "It is cancelled, and the deployment goes back."}
 VERSIONS_SHOWN = 25
 RECENT_SHOWN = 5
+
+_NUMBER = re.compile(r"-[0-9]+$")
+_ORDER = (Fate.CHANGES, Fate.COMES, Fate.GOES, Fate.STAYS)
+
+
+@dataclass(frozen=True)
+class ComposeEditor:
+    """Converts between the compose files and the ensembles of a deployment, starting from one of its versions."""
+
+    version: Version
+
+    @cached_property
+    def stored_file(self) -> str:
+        """The compose file from which the version descends; empty if there is none."""
+        return find_compose_file(self.version)
+
+    def translate(self, text: str) -> str:
+        """Return the ensemble for a text. A machine that was chosen outside the file stays. Raise Refusal."""
+        translation = convert_to_ensemble_text(text, self.version.deployment)
+        if translation == text or self._chosen_placement is None:
+            return translation
+        written = _parse_written(translation)
+        if written is None or _is_pinned(written):
+            return translation
+        return set_yaml_values(translation, build_placement_edits(written, self._chosen_placement))
+
+    def express_as_compose(self, ensemble_text: str, compose_file: str = "") -> str:
+        """Return a compose file, by default the stored one, with the settings of an ensemble.
+
+        It is empty if no such file yields that ensemble, as when the file needs others from the person's computer.
+        """
+        compose_file = compose_file or self.stored_file
+        if not compose_file or (wanted := _parse_written(ensemble_text)) is None:
+            return ""
+        try:
+            translation = self.translate(compose_file)
+            if _parse_written(translation) == wanted:
+                return compose_file
+            edited = _write_changed_settings(compose_file, translation, ensemble_text)
+            return edited if _parse_written(self.translate(edited)) == wanted else ""
+        except Refusal:
+            return ""
+
+    @cached_property
+    def _chosen_placement(self) -> Ensemble | None:
+        """The version's ensemble, if something other than its compose file has tied it to machines."""
+        current = _parse_written(self.version.source) if self.stored_file else None
+        if current is None or not _is_pinned(current):
+            return None
+        try:
+            own = _parse_written(convert_to_ensemble_text(self.stored_file, self.version.deployment))
+        except Refusal:
+            return None
+        return None if own is None or _is_pinned(own) else current
+
+
+@dataclass(frozen=True, slots=True)
+class DifferenceLine:
+    """The copies of a service to which the same happens."""
+
+    names: list[str]
+    item: Item
+
+
+@dataclass(frozen=True, slots=True)
+class VersionDraft:
+    """A text, and the number of the version from which somebody began it.
+
+    `overtaken` is the version that has become the wanted one since. With `combined`, the text has its changes, too.
+    `compose_file` yields the text, and is what the person reads and edits.
+    """
+
+    text: str
+    base: int
+    overtaken: Entry | None = None
+    since: int = 0
+    combined: bool = False
+    compose_file: str = ""
+
+    @property
+    def shown(self) -> str:
+        """The text for the editor."""
+        return self.compose_file or self.text
 
 
 def get_permitted_deployment(request: HttpRequest, pk: str, path: str) -> Deployment:
@@ -349,3 +435,93 @@ def _find_requested_version(deployment: Deployment, number_text: str | None) -> 
     ) is None:
         raise Http404(f"{deployment.name} has no such version, or no longer keeps it")
     return version
+
+
+def group_difference_lines(difference: Difference) -> list[DifferenceLine]:
+    """Return the lines of a difference's table, with those that stay as they are at its end."""
+    lines: dict[Item, DifferenceLine] = {}
+    for item in sorted(
+        difference.allocations, key=lambda change: (_ORDER.index(change.fate), not change.members)
+    ):
+        alike = replace(item, name=_NUMBER.sub("", item.name))
+        lines.setdefault(alike, DifferenceLine([], item)).names.append(item.name)
+    return list(lines.values())
+
+
+def list_allocations_with_gap(lines: Iterable[DifferenceLine]) -> list[str]:
+    """Return the allocations that end before their successors start."""
+    return [name for line in lines if line.item.gap for name in line.names]
+
+
+def rebase_draft(deployment: Deployment, draft: VersionDraft) -> VersionDraft:
+    """Return the draft as one of the wanted version. It takes in the changes of that, if they are at other lines."""
+    wanted = deployment.version
+    if draft.base == wanted.number:
+        return draft
+    [entry] = build_history_entries(defer_version_documents(deployment.versions.filter(pk=wanted.pk)))
+    # A higher base has failed. Its changes are what the draft is about, so they must not be merged away.
+    base = deployment.versions.filter(number=draft.base, number__lt=wanted.number).first()
+    text = merge_three_way(base.source, draft.text, wanted.source) if base else None
+    combined = text is not None and parse_ensemble(text, stored=True).ensemble is not None
+    return VersionDraft(text if text and combined else draft.text, wanted.number, entry, draft.base, combined)
+
+
+def express_version_as_compose(version: Version) -> str:
+    """Return the compose file that yields a version; empty if there is none."""
+    return ComposeEditor(version).express_as_compose(version.source)
+
+
+def _parse_written(text: str) -> Ensemble | None:
+    parsed = parse_ensemble(text, stored=True)
+    return parsed.written or parsed.ensemble
+
+
+def _is_pinned(ensemble: Ensemble) -> bool:
+    return bool(ensemble.site) or any(node.peer for node in ensemble.nodes.values())
+
+
+def _write_changed_settings(compose_file: str, translation: str, ensemble_text: str) -> str:
+    """Return the compose file with what the service forms, `scale` or a hook have changed in its translation."""
+    document = parse_literal_yaml(compose_file)
+    services = document.get("services") if isinstance(document, dict) else None
+    before = {settings.service: settings.values for settings in read_service_settings(translation)}
+    edits: dict[KeyPath, object] = {}
+    for settings in read_service_settings(ensemble_text):
+        name = settings.service
+        if name in before and isinstance(services, dict) and isinstance(service := services.get(name), dict):
+            fields = _iter_changed_fields(service, before[name], settings.values)
+            edits |= {("services", name, *path): value for path, value in fields}
+    return set_yaml_values(compose_file, edits)
+
+
+def _iter_changed_fields(
+    service: Mapping[str, object], before: Mapping[str, str], after: Mapping[str, str]
+) -> Iterator[tuple[KeyPath, object]]:
+    changed = {name: value for name, value in after.items() if value != before.get(name)}
+    if "image" in changed:
+        yield ("image",), changed["image"]
+    if "command" in changed:
+        yield ("command",), list(map(_escape_for_compose, shlex.split(changed["command"])))
+    if "copies" in changed:
+        yield ("scale",) if "scale" in service else ("deploy", "replicas"), int(changed["copies"])
+    if "ports" in changed:
+        yield ("ports",), changed["ports"].split()
+    if "cores" in changed and "cpus" in service:
+        yield ("cpus",), float(changed["cores"])
+    if "variables" in changed:
+        old, new = (_read_variables(values["variables"]) for values in (before, after))
+        written = environment if isinstance(environment := service.get("environment"), dict) else {}
+        if list(written) == list(new):
+            yield from ((("environment", key), value) for key, value in new.items() if old.get(key) != value)
+        else:  # the order counts, too
+            kept = {key: value for key, value in written.items() if key in new and old.get(key) == new[key]}
+            yield ("environment",), new | kept
+
+
+def _read_variables(lines: str) -> dict[str, str]:
+    entries = (entry.partition("=") for entry in parse_variable_lines(lines))
+    return {name: _escape_for_compose(value) for name, _, value in entries}
+
+
+def _escape_for_compose(text: str) -> str:
+    return text if "${secret:" in text else unescape_placeholders(text).replace("$", "$$")

@@ -1,4 +1,4 @@
-"""Logins that a command line has begun and that a person confirms on a page with a short code.
+"""Logins of a command line: the link that begins one, and the short code with which a person confirms it.
 
 The command line sends the hash of a secret and gets the code. Once a person has confirmed the code, it exchanges the
 secret for the API token. So neither a link nor a page contains the token.
@@ -10,6 +10,7 @@ import secrets
 from datetime import timedelta
 
 from django.db.models import QuerySet
+from django.http import HttpRequest
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
@@ -19,6 +20,9 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.supplies import Supply
 from dmsweb.accounts.models import DeviceLogin
 from node.actors.rules.limits import compute_rate_limit_key
+from node.peers.rules.addresses import append_certificate_pin
+from node.peers.services.peers import read_own_tls_fingerprint
+from node.site.selectors import get_site_address
 
 # Without vowels a code is no word, and no two of these letters look alike.
 LETTERS = "BCDFGHJKLMNPQRSTVWXZ"
@@ -106,3 +110,9 @@ def _build_unknown_code_refusal() -> Refusal:
         status=404,
         hint="type the code that the command line shows; it changes with each login",
     )
+
+
+def build_login_link(request: HttpRequest) -> str:
+    """Return the argument for `login` and DMS_URL: the address, with the fingerprint of a self-signed certificate."""
+    address = get_site_address() or request.build_absolute_uri("/")
+    return append_certificate_pin(address.rstrip("/"), read_own_tls_fingerprint())

@@ -16,8 +16,7 @@ from dmsweb.accounts.login.views import (
     login_link,
     security,
 )
-from dmsweb.accounts.openid.logout import provider_logout
-from dmsweb.accounts.openid.views import provider_callback, provider_login
+from dmsweb.accounts.openid.views import provider_callback, provider_login, provider_logout
 from dmsweb.accounts.password.middleware import checks_password
 
 RESET_KEY = r"^account/password/reset/key/(?P<uidb36>[0-9A-Za-z]+)-(?P<key>.+)/$"

@@ -21,7 +21,7 @@ from dmsweb.accounts.live import announce_identity_change
 from dmsweb.accounts.models import User
 from dmsweb.accounts.openid.provider import PROVIDER, load_group_settings
 from dmsweb.accounts.roles import assign_role, get_role, get_role_name
-from dmsweb.accounts.rules.groups import (
+from dmsweb.accounts.rules.claims import (
     EVERYBODY,
     extract_groups,
     resolve_site_role,

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from allauth.socialaccount.models import SocialApp
 from django.conf import settings
 
-from dmsweb.accounts.rules.groups import GroupRule, parse_group_rules
+from dmsweb.accounts.rules.claims import GroupRule, parse_group_rules
 from dmsweb.site.values import EffectiveSettings, is_set_by_environment
 
 PROVIDER = "oidc"

@@ -1,7 +1,7 @@
-"""API tokens: they give a program some or all rights of a person. Their text is shown once and stored as a hash."""
+"""API tokens, which give a program some or all rights of a person, and the credentials created with them."""
 
-from collections.abc import Iterable
-from datetime import timedelta
+from collections.abc import Collection, Iterable
+from datetime import datetime, timedelta
 from hmac import compare_digest
 
 from django.db import transaction
@@ -11,17 +11,25 @@ from knox.crypto import hash_token
 from knox.settings import CONSTANTS
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.models import Identity
+from capabilities.models import Identity, Token
 from capabilities.people.rules import check_capability_paths, normalize_capabilities
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal, not_found
 from capabilities.rules.times import DAY_S
-from capabilities.services import authorize, ensure_user_identity, get_api_scope
-from deployments.exec.ssh_logins import revoke_ssh_logins
+from capabilities.services import authorize, ensure_user_identity, get_api_scope, revoke_issued_tokens
+from deployments.addresses.publishing import publish_address
+from deployments.addresses.services import revoke_service_tokens
+from deployments.exec.services import revoke_ssh_logins
+from deployments.hooks.services import remove_hook
+from deployments.models import Access, Hook, ServiceToken, SubnetClient, WebAddress
+from deployments.networks.client_services import disconnect_subnet_client
+from deployments.networks.statements import DisconnectCause
 from deployments.selectors import deployment_get
 from dmsweb.accounts.live import announce_account_change
-from dmsweb.accounts.models import ApiToken, User
-from dmsweb.accounts.token.dependents import revoke_dependent_credentials
+from dmsweb.accounts.models import ApiToken, PersonInvitation, User
+from node.models import Invitation
+from node.notices.channels import remove_notice_channel
+from node.notices.models import Channel
 
 
 @transaction.atomic
@@ -163,3 +171,42 @@ def find_api_token(text: str) -> ApiToken | None:
     rows = ApiToken.objects.filter(token_key=text[: CONSTANTS.TOKEN_KEY_LENGTH]).select_related("user")
     row: ApiToken | None = next((row for row in rows if compare_digest(digest, row.digest)), None)
     return row
+
+
+def revoke_dependent_credentials(keys: Collection[str], now: datetime) -> list[str]:
+    """End the credentials, other than API tokens, that the tokens with these keys have created. Return their names."""
+    ended: list[str] = []
+
+    service_tokens = ServiceToken.objects.filter(made_with__in=keys, expires_at__gt=now)
+    ended += [f"the service token {key}" for key in service_tokens.values_list("key", flat=True)]
+    revoke_service_tokens(service_tokens)
+
+    for hook in Hook.objects.filter(made_with__in=keys, deployment__delete_wanted=False):
+        ended.append(f"the hook of {hook.deployment.name}")
+        remove_hook(hook.deployment, by=hook.maker)
+
+    for address in WebAddress.objects.filter(made_with__in=keys, access=Access.LINK):
+        if address.deployment is not None:
+            ended.append(f"the link to {address.name}")
+            publish_address(address, address.deployment, Access.LOGIN, by=address.owner, link_ends_at=None)
+
+    for client in SubnetClient.objects.filter(made_with__in=keys):
+        ended.append(f"the connection of the computer {client}")
+        disconnect_subnet_client(client, DisconnectCause.REVOKED)
+
+    for channel in Channel.objects.filter(made_with__in=keys):
+        ended.append(f"the notification channel {channel}")
+        remove_notice_channel(channel)
+
+    delegations = list(Token.objects.filter(made_with__in=keys, revoked_at=None, expires_at__gt=now))
+    ended += [f"the delegation {token.pk}" for token in delegations]
+    if delegations:
+        revoke_issued_tokens(delegations)
+
+    for_people = PersonInvitation.objects.filter(made_with__in=keys, used_at=None, expires_at__gt=now)
+    for_sites = Invitation.objects.filter(made_with__in=keys, used_at=None, ended_at=None, expires_at__gt=now)
+    ended += [f"the {invitation}" for invitation in for_people]
+    ended += [f"the invitation link {invitation.pk} ({invitation})" for invitation in for_sites]
+    for_people.delete()
+    for_sites.update(ended_at=now)
+    return ended

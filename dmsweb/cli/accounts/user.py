@@ -19,9 +19,8 @@ lazy from django.conf import settings
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common.impact import run_confirmed
+from dmsweb.cli.common.impact import print_remaining_access, run_confirmed
 from dmsweb.cli.common.output import Output, build_table
-from dmsweb.cli.common.remaining_access import print_remaining_access
 from dmsweb.cli.common.server_only import require_server
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.client import answers

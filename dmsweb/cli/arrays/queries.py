@@ -3,8 +3,7 @@
 from collections.abc import Sequence
 from typing import Final
 
-from dmsweb.cli.common.listing import format_age
-from dmsweb.cli.common.output import Table, build_table
+from dmsweb.cli.common.output import Table, build_table, format_age
 from dmsweb.client import answers
 from dmsweb.client.arrays import format_array_progress
 

@@ -20,7 +20,7 @@ from dmsweb.cli.backups.repository import (
 )
 from dmsweb.cli.common.output import EXIT_FAILED, Output, build_table
 from dmsweb.cli.common.session import Session, cli_command
-from node.backups.rules.location import RepositoryLocation
+from node.backups.rules import RepositoryLocation
 from node.machines.rules.quantities import format_mebibytes
 lazy from dmsweb.backup.writer import BackupOptions, save_site_backup
 lazy from workers.backups.restic import Restic

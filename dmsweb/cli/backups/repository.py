@@ -16,7 +16,7 @@ from dmsweb.cli.common.output import EXIT_FAILED, Output, build_table
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.cli.common.text_files import TEXT_FILE, read_text
 from dmsweb.client import answers
-from node.backups.rules.run_kinds import format_run_kind
+from node.backups.rules import format_run_kind
 lazy from node.backups.selectors import require_backup_repository, unseal_repository_location
 
 STATUS: Final = "/dms/backup/status"

@@ -2,8 +2,7 @@
 
 import click
 
-from deployments.ensemble.text.gpu_shorthand import format_gpus, parse_gpus
-from deployments.ensemble.text.shorthand import ShorthandError
+from deployments.ensemble.text.shorthand import ShorthandError, format_gpus, parse_gpus
 
 
 class GpuShorthand(click.ParamType[str]):

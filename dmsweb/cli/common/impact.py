@@ -1,21 +1,26 @@
-"""Shows which work a command affects. A person at a terminal is asked first.
+"""Shows which work a command affects, after asking a person at a terminal, and which access remains.
 
 A script gets the warning and goes on, unless data would be lost: that takes --yes.
 """
 
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING
 
 import click
 
 from capabilities.rules.refusal import Refusal
-from node.actors.rules.impact import AFFECTS_WORK, DELETES_DATA, DELETES_FIELD, FIELD
+from dmsweb.cli.common.output import Output
+from dmsweb.client import answers
+from node.actors.rules.headers import AFFECTS_WORK, DELETES_DATA, DELETES_FIELD, FIELD
 lazy from capabilities.selectors import get_site_identity
 lazy from node.actors.impact import Impact, watch_impact
 
 if TYPE_CHECKING:
     from dmsweb.cli.common.session import Session
+
+
+PATHS_SHOWN = 5
 
 
 def is_at_terminal() -> bool:
@@ -90,3 +95,22 @@ def change_confirmed[Result](
         return result, impact.warnings
 
     return run_confirmed(session, attempt)
+
+
+def describe_remaining_access(routes: Iterable[answers.PermissionsWay]) -> list[str]:
+    """Return for each way who gets in, for what, and the command that closes it."""
+    lines = []
+    for route in routes:
+        paths = route["Capabilities"]
+        lines.append(f"still open: {route['Through']}")
+        if paths:
+            more = f" and {len(paths) - PATHS_SHOWN} more" if len(paths) > PATHS_SHOWN else ""
+            lines.append(f"  for:      {' '.join(paths[:PATHS_SHOWN])}{more}")
+        lines += [f"  to close: {route['Command']}", f"            {route['Effect']}"]
+    return lines
+
+
+def print_remaining_access(out: Output, summary: str, routes: Iterable[answers.PermissionsWay]) -> None:
+    """Print what was done, and then the ways that stay open."""
+    for line in (summary, *describe_remaining_access(routes)):
+        out.print_line(line)

@@ -1,4 +1,4 @@
-"""Output of the command line: JSON, text, tables, and logs without harmful control sequences."""
+"""Output of the command line: JSON, text, tables, lists, and logs without harmful control sequences."""
 
 import json
 import os
@@ -9,6 +9,7 @@ import threading
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from types import TracebackType
 from typing import Any, Self
 
@@ -18,7 +19,6 @@ lazy from rich.table import Table as RichTable
 lazy from rich.text import Text
 
 from deployments.statements.groups import format_subject
-from dmsweb.cli.common.listing import WIDTH, fit_rows_to_width
 
 EXIT_DONE = 0
 EXIT_FAILED = 1
@@ -34,6 +34,12 @@ ERASE = "\r\x1b[K"
 # Names and messages may come from other sites and must not control the terminal.
 _CONTROL = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 _CONTROL_UNESCAPED_IN_JSON = re.compile("[\x7f-\x9f\u2028\u2029]")  # the last two end a line for some readers
+
+WIDTH = 100
+GAP = 2
+# No column is cut below these widths. The last one has remarks, which give way first.
+MIN_CELL_WIDTH, MIN_REMARK_WIDTH = 10, 24
+_SPANS = (("d", 86_400), ("h", 3_600), ("min", 60))
 
 
 @dataclass(frozen=True, slots=True)
@@ -257,3 +263,33 @@ class TransferProgress:
                 sys.stderr.flush()
             else:
                 self._output.log(text)
+
+
+def fit_rows_to_width(rows: Sequence[Sequence[str]], width: int | None) -> list[list[str]]:
+    """Return the rows without empty columns, and with cells cut so that a line has at most `width` characters.
+
+    The first row has the headers. With a width of None, nothing is cut.
+    """
+    columns = [column for column in zip(*rows, strict=True) if any(column[1:])]
+    widths = [max(map(len, column)) for column in columns]
+    over = 0 if width is None else sum(widths) + GAP * (len(widths) - 1) - width
+    if over > 0 and any(row[-1] for row in rows[1:]):
+        spared = max(0, min(over, widths[-1] - MIN_REMARK_WIDTH))
+        widths[-1] -= spared
+        over -= spared
+    while over > 0 and (widest := max(widths)) > MIN_CELL_WIDTH:
+        widths[len(widths) - 1 - widths[::-1].index(widest)] -= 1
+        over -= 1
+    return [list(map(_truncate_cell, row, widths, strict=True)) for row in zip(*columns, strict=True)]
+
+
+def _truncate_cell(cell: str, width: int) -> str:
+    return cell if len(cell) <= width else f"{cell[: width - 1]}…"
+
+
+def format_age(text: str | None) -> str:
+    """Return the time since a moment of a JSON document in its largest unit, such as `3 h`."""
+    if not text:
+        return ""
+    seconds = max(0, int((datetime.now(UTC) - datetime.fromisoformat(text)).total_seconds()))
+    return next((f"{seconds // size} {unit}" for unit, size in _SPANS if seconds >= size), f"{seconds} s")

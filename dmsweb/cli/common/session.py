@@ -29,7 +29,7 @@ from dmsweb.cli.help.table import spell_command
 from dmsweb.client.saved_login import apply_saved_login
 from dmsweb.client.session import SiteSession
 from dmsweb.home import Home
-from node.actors.rules.impact import FIELD
+from node.actors.rules.headers import FIELD
 lazy from dmsweb.cli.compose.hints import describe_unknown_command
 lazy from dmsweb.cli.help.text import write_help
 lazy from dmsweb.client.transport import Transport

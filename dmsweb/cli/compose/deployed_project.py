@@ -11,7 +11,7 @@ from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployments.project import find_own_deployment, load_project_outline, resolve_deployment_name
 from dmsweb.cli.deployments.project_options import PROJECT, get_project_options
 from dmsweb.client.instances import UNENDED, fetch_instances, format_full_name
-from dmsweb.client.optional_requests import suppress_missing_or_forbidden
+from dmsweb.client.session import suppress_missing_or_forbidden
 lazy from deployments.compose.naming import derive_allocation_name
 
 

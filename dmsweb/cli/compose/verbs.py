@@ -7,7 +7,7 @@ from dmsweb.cli.common.completion import deployments_argument
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployments.show import fetch_full_deployment
 from dmsweb.cli.help.text import format_full_help
-from dmsweb.client.optional_requests import warn_on_refusal
+from dmsweb.client.session import warn_on_refusal
 
 
 @cli_command("inspect", help="Print everything about deployments, as a JSON list.")

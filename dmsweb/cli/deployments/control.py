@@ -30,10 +30,10 @@ from dmsweb.cli.deployments.waiting import fetch_event_count, wait_and_report_ou
 from dmsweb.cli.updates.versions import cancel_update
 from dmsweb.client import answers
 from dmsweb.client.instances import UNENDED
-from dmsweb.client.optional_requests import suppress_missing_or_forbidden, warn_on_refusal
 from dmsweb.client.rerun.changed_files import iter_changed_files
+from dmsweb.client.session import suppress_missing_or_forbidden, warn_on_refusal
 from dmsweb.client.waiting import watch_site
-from node.actors.rules.impact import DELETES_DATA
+from node.actors.rules.headers import DELETES_DATA
 from node.machines.rules.quantities import format_byte_size
 from node.pages.rules.states import ACTIONS, get_state_label
 from workers.browse.tree import format_file_name

@@ -9,9 +9,8 @@ from capabilities.rules.product import DMS
 from deployments.ensemble.parse import has_schedule
 from dmsweb.cli.arrays.follower import ArrayFollower, print_submitted_array, submit_array_request
 from dmsweb.cli.arrays.options import ArrayOptions, after_options, array_options
-from dmsweb.cli.common.on_option import on_option
+from dmsweb.cli.common.deploy_options import build_reset_fields, on_option, reset_option
 from dmsweb.cli.common.options import Seconds, deadline_option, make_wait_timeout_option, queue_option
-from dmsweb.cli.common.reset_option import build_reset_fields, reset_option
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.consent import own_machines_option
 from dmsweb.cli.costs.price import accept_price_option, call_with_price_confirmation, confirm_price

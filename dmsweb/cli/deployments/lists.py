@@ -10,9 +10,8 @@ import click
 
 from capabilities.rules.times import parse_time_or_span
 from deployments.rules.outcomes import Outcome
-from dmsweb.cli.common.listing import format_age
 from dmsweb.cli.common.machine_names import fetch_machine_did
-from dmsweb.cli.common.output import Output, build_table, format_timestamp
+from dmsweb.cli.common.output import Output, build_table, format_age, format_timestamp
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployments.overview import SIZE_COLUMNS, build_deployment_cells
 from dmsweb.cli.deployments.show import format_bid_fields, format_round_suffix

@@ -6,13 +6,12 @@ from capabilities.rules.product import DMS
 from deployments.rules.outcomes import Outcome
 from deployments.rules.states import TERMINAL, UNFINISHED
 from dmsweb.cli.arrays.queries import LIST, build_arrays_table
-from dmsweb.cli.common.listing import format_age
-from dmsweb.cli.common.output import Output, build_table
+from dmsweb.cli.common.output import Output, build_table, format_age
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.schedules.lines import SCHEDULES, build_schedules_table
 from dmsweb.client import answers
 from dmsweb.client.instances import format_deployment_state, format_machine_name
-from dmsweb.client.optional_requests import suppress_missing_or_forbidden
+from dmsweb.client.session import suppress_missing_or_forbidden
 from node.machines.rules.quantities import format_byte_size
 
 SIZE_COLUMNS = ("id", "name", "state", "owner", "machine", "cores", "memory", "public", "age", "note")

@@ -9,7 +9,7 @@ import click
 from capabilities.rules.product import DMS
 from deployments.statements.groups import format_subject, format_subjects
 from dmsweb.cli.common.completion import complete_deployment_names
-from dmsweb.cli.common.on_option import on_option
+from dmsweb.cli.common.deploy_options import on_option
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import EXIT_FAILED, Output, build_table
 from dmsweb.cli.common.session import Session, build_node_request, cli_command

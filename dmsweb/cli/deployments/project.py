@@ -16,7 +16,7 @@ from dmsweb.cli.common.completion import complete_deployment_names
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployments.project_options import ProjectOptions
 from dmsweb.client import answers
-from dmsweb.client.optional_requests import suppress_missing_or_forbidden
+from dmsweb.client.session import suppress_missing_or_forbidden
 lazy from dmsweb.cli.deployments.source import SourceOptions, find_project_outline
 
 if TYPE_CHECKING:

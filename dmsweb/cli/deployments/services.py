@@ -7,8 +7,7 @@ import click
 
 from capabilities.rules.product import DMS
 from dmsweb.cli.common.completion import complete_deployment_names
-from dmsweb.cli.common.listing import WIDTH, format_age
-from dmsweb.cli.common.output import Output, build_table
+from dmsweb.cli.common.output import WIDTH, Output, build_table, format_age
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployments.overview import PORT_COLUMNS, print_deployments, quiet_option
 from dmsweb.cli.deployments.project import (
@@ -27,7 +26,7 @@ from dmsweb.client.instances import (
     format_machine_name,
     matches_instance_name,
 )
-from dmsweb.client.optional_requests import suppress_missing_or_forbidden
+from dmsweb.client.session import suppress_missing_or_forbidden
 from node.pages.rules.states import get_state_label
 
 deployment_services_argument = click.argument(

@@ -1,29 +1,30 @@
-"""`show`: prints one deployment with its allocations, events and parts on other sites."""
+"""`show`: prints one deployment with its allocations, events and parts, and a job's results and metrics."""
 
 import re
-from collections.abc import Iterable
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, NotRequired, cast
 
 import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from deployments.code.summary import JobCode
 from deployments.formats.answers import NEVER_HTTP, RIGHTS_PATH, Doubt, GivenPort, Reason
+from deployments.scripts.pins import Pins
 from deployments.statements.groups import format_group_names, format_subject
 from dmsweb.cli.common.output import Output, build_table, format_timestamp
 from dmsweb.cli.common.session import Session, cli_command
-from dmsweb.cli.deployments.job_resources import print_job_code, print_job_results, print_job_use
-from dmsweb.cli.deployments.metrics import print_metrics
-from dmsweb.cli.deployments.periods import fetch_periods, print_periods
 from dmsweb.cli.deployments.project import deployment_argument, resolve_deployment_name
 from dmsweb.client import answers
 from dmsweb.client.instances import format_deployment_state, format_machine_name
-from dmsweb.client.job_resources import fetch_job_use, fetch_newest_results
-from dmsweb.client.metrics import fetch_metrics
-from dmsweb.client.optional_requests import suppress_missing_or_forbidden
+from dmsweb.client.job_resources import fetch_job_use, fetch_metrics, fetch_newest_results
+from dmsweb.client.session import suppress_missing_or_forbidden
 from node.machines.rules.binding import format_port_binding
 from node.machines.rules.quantities import format_byte_size
+from node.pages.rules.formats import format_count, format_relative_time, format_time_span
 from node.pages.rules.states import NOT_ANSWERING, get_state_label
 lazy from deployments.rules.failures import may_fail_for_rights
 lazy from dmsweb.cli.deployments.timeline import describe_received_job_events
@@ -325,3 +326,106 @@ def format_port_mappings(ports: list[GivenPort]) -> str:
         f"{format_port_binding(port.get('address', ''), port['public'])}->{port['private']}/{port['protocol']}"
         for port in ports
     )
+
+
+def print_job_code(
+    out: Output, job_id: str, metadata: Mapping[str, str], allocations: Sequence[answers.Allocation]
+) -> None:
+    """Print the commit of a script's project, the versions of its packages, and the command that fetches both."""
+    pins = next(filter(None, (allocation.get("pins") for allocation in allocations)), None)
+    if (code := JobCode.find(metadata, Pins(**pins) if pins else None)) is None:
+        return
+    if code.commit:
+        out.print_line(f"Git commit: {code.commit[:10]}" + (", with changes" if code.has_changes else ""))
+    if code.pins:
+        packages = ", ".join(f"{name} {version}" for name, version in code.pins.versions.items())
+        out.print_line(f"Python {code.pins.python} with {packages or 'no packages'}")
+    out.print_line(f"to reproduce it: {DMS} deployments cp --code {job_id[:8]} FOLDER")
+
+
+def print_job_results(out: Output, results: answers.ResultsSummary | None) -> None:
+    """Print the newest files, and the age of the site's copy."""
+    if results is None:
+        return
+    if results["problem"]:
+        out.print_line(f"the results cannot be listed: {results['problem']}")
+    if results["files"]:
+        bound = "" if results["is_complete"] else "at least "
+        source = ", as last saved" if results["is_from_copy"] else ""
+        out.print_line(f"results: {bound}{format_count(results['total'], 'file')}{source}")
+        rows = [
+            [file["name"], format_byte_size(file["size_bytes"]), _format_age(file["changed_at"])]
+            for file in results["files"]
+        ]
+        out.print_table(build_table(["newest files", "size", "changed"], rows))
+    if copy := results["copy"]:
+        age = f"from {_format_age(copy['taken_at'])}" if copy["taken_at"] else "none yet"
+        out.print_line(f"copy on your site: {age}. {copy['reason']}".rstrip())
+
+
+def print_job_use(out: Output, use: answers.JobUse | None) -> None:
+    """Print the figures that are known."""
+    if use is None:
+        return
+    for gpu in use["gpus"]:
+        figures = []
+        if gpu["busy_percent"] is not None:
+            figures.append(f"{gpu['busy_percent']:.0f} % busy")
+        if gpu["memory"]:
+            users = " used by all programs" if gpu["includes_other_programs"] else ""
+            figures.append(f"{_format_byte_use(gpu['memory'])}{users}")
+        if figures:
+            out.print_line(f"GPU {gpu['index']}: {', '.join(figures)}")
+    for name, byte_use in (("memory", use["memory"]), ("disk", use["disk"])):
+        if byte_use:
+            out.print_line(f"{name}: {_format_byte_use(byte_use)}")
+    if use["cost"]:
+        out.print_line(f"cost so far: {' and '.join(money['words'] for money in use['cost'])}")
+
+
+def _format_byte_use(use: answers.ByteUse) -> str:
+    used = format_byte_size(use["used_bytes"])
+    return f"{used} of {format_byte_size(use['limit_bytes'])}" if use["limit_bytes"] else used
+
+
+def _format_age(timestamp: str) -> str:
+    return format_relative_time(datetime.fromisoformat(timestamp), datetime.now(UTC))
+
+
+def print_metrics(out: Output, metrics: answers.JobMetrics | None) -> None:
+    """Print the main figures of each curve, and what was left out. Print nothing without any."""
+    if metrics is None:
+        return
+    if rows := [[curve["name"], curve["description"]] for curve in metrics["curves"]]:
+        out.print_table(build_table(["metric", "values"], rows))
+    for note in metrics["notes"]:
+        out.print_line(note)
+
+
+def fetch_periods(session: Session, deployment: answers.DeploymentDetail) -> answers.JobPeriods | None:
+    """Return the periods of a job. Other deployments have none."""
+    periods: answers.JobPeriods | None = None
+    if deployment["only_tasks"]:
+        with suppress_missing_or_forbidden():
+            periods = session.get(f"/deployments/{deployment['id']}/job/periods/", trim="true")
+    return periods
+
+
+def print_periods(out: Output, job: answers.JobPeriods | None) -> None:
+    """Print the time that a job has spent in each state on each machine. Print nothing before its first start."""
+    if not (job and job["started_at"]):
+        return
+    unknown_s = job.get("unknown_s", 0.0)
+    stopped_s = sum(period["seconds"] for period in job["periods"] if period["state"] == "stopped")
+    ran = format_time_span(job["running_s"])
+    waited = format_time_span(max(0.0, job["waiting_s"] - stopped_s - unknown_s))
+    stopped = f", stopped for {format_time_span(stopped_s)}" if stopped_s else ""
+    unknown = f", unknown for {format_time_span(unknown_s)}" if unknown_s else ""
+    out.print_line(
+        f"started {format_timestamp(job['started_at'])}; ran {ran}, waited {waited}{stopped}{unknown}"
+    )
+    totals: dict[tuple[str, str], float] = defaultdict(float)
+    for period in job["periods"]:
+        totals[format_machine_name(period), period["label"]] += period["seconds"]
+    rows = [[machine, label, format_time_span(seconds)] for (machine, label), seconds in totals.items()]
+    out.print_table(build_table(["where it ran", "what", "for"], sorted(rows, key=lambda row: row[0])))

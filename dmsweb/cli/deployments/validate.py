@@ -11,7 +11,7 @@ from deployments.ensemble.secrets import list_allocation_secrets
 from dmsweb.cli.common.output import EXIT_FAILED, Output
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployments.source import SourceOptions, file_arguments, read_source, source_options
-from dmsweb.client.optional_requests import warn_on_refusal
+from dmsweb.client.session import warn_on_refusal
 from dmsweb.client.uploads.ensemble_file import format_problem_line, parse_ensemble_file
 from dmsweb.client.uploads.source import list_compose_differences
 from dmsweb.client.uploads.uploads import Uploads

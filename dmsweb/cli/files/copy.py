@@ -29,7 +29,6 @@ from dmsweb.client import answers
 from dmsweb.client.history.results import Producer
 from dmsweb.client.instances import choose_instance, fetch_instances
 from dmsweb.client.job_code import fetch_code
-from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 from dmsweb.client.results.downloader import fetch_copy_notice, fetch_results_record
 from dmsweb.client.results.manifest import RemoteManifest, report_fetched
 from dmsweb.client.results.placement import Destination, Origin
@@ -42,6 +41,7 @@ from dmsweb.client.results.receiving import (
 from dmsweb.client.retry import retry_while_unreachable
 from dmsweb.client.selection.complete import require_no_withheld_credentials, scan_copied_folder
 from dmsweb.client.selection.named_paths import require_included_paths
+from dmsweb.client.session import suppress_missing_or_forbidden
 from node.machines.rules.quantities import format_mebibytes
 from workers.browse.packer import get_archive_name, pack_tree_path
 from workers.browse.tree import CHUNK_BYTES, FOLDER, FileOperationError, Tree

@@ -10,7 +10,7 @@ from capabilities.rules.product import DMS
 from deployments.rules.failures import Cause, describe_cause
 from dmsweb.cli.common.session import Session
 from dmsweb.client import answers
-from dmsweb.client.optional_requests import suppress_missing_or_forbidden
+from dmsweb.client.session import suppress_missing_or_forbidden
 
 PULL_FAILURES: Final = frozenset({Cause.IMAGE_MISSING, Cause.IMAGE_UNAUTHORIZED, Cause.REGISTRY_UNREACHABLE})
 INSPECT_TIMEOUT_S: Final = 5.0

@@ -4,10 +4,11 @@ import json
 import os
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from socket import gethostname
-from typing import Any
+from typing import Any, Final
 
 import click
 
@@ -16,11 +17,10 @@ from capabilities.rules.product import DMS, INSTALLED, ROOT
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import EXIT_FAILED, Output, build_table
 from dmsweb.cli.common.session import Session, cli_command
-from dmsweb.cli.launch.goodbye import announce_shutdown
 from dmsweb.client import answers
-from dmsweb.client.optional_requests import warn_on_refusal
+from dmsweb.client.session import warn_on_refusal
 from dmsweb.launch import control, listen_settings
-from dmsweb.launch.doctor import backups, connections, firewall, hosts, run_machine_checks, setups, wsl
+from dmsweb.launch.doctor import backups, connections, firewall, run_machine_checks, setups
 from dmsweb.launch.doctor.check import CheckResult, run_checks
 from dmsweb.launch.doctor.sandbox import build_sandbox_result
 from dmsweb.launch.processes.recipes import PROCESSES_MAX, parse_process_kind
@@ -53,6 +53,9 @@ BENCH_COLUMNS = {
     "bar_on": "limit for",
     "pass": "passed",
 }
+
+TIMEOUT_S: Final = 5.0
+NAMES_SHOWN: Final = 8
 
 
 @cli_command(
@@ -281,7 +284,7 @@ def _check_site_hosts(session: Session) -> list[CheckResult]:
     document = control.read_site_status(session.home)
     if document["ready"] and document["leads"] is not None and document["url"] and not session.url:
         with warn_on_refusal(session.output, "the state of the hosts is not known"):
-            return hosts.check_host_redundancy(session.call("/dms/node/hosts/list"))
+            return connections.check_host_redundancy(session.call("/dms/node/hosts/list"))
     return []
 
 
@@ -306,7 +309,7 @@ def doctor(session: Session, compute: bool) -> None:
         {
             "snap": setups.check_snap,
             "rootless": setups.check_rootless,
-            wsl.NAME: lambda: wsl.check_wsl(session.home),
+            setups.NAME: lambda: setups.check_wsl(session.home),
             "sleep": lambda: _check_site_sleep(session),
             "ufw": setups.check_ufw,
             trial.NAME: lambda: trial.check_container(session.home),
@@ -388,3 +391,32 @@ def _format_cell(value: object) -> str:
     if isinstance(value, float):
         return f"{value:.4g}"
     return "" if value is None else str(value)
+
+
+def announce_shutdown(session: Session) -> list[str]:
+    """Have the site tell the others, and return lines about its work. A site that hangs must still be stopped."""
+    try:
+        return list(describe_running_work(session.call("/dms/node/onboarding/goodbye", timeout_s=TIMEOUT_S)))
+    except Refusal:
+        return []
+
+
+def describe_running_work(goodbye: answers.GoodbyeResponse) -> Iterator[str]:
+    """Yield a line for each machine and limit, with the names of the deployments."""
+    names = defaultdict[str, list[str]](list)
+    for work in goodbye["Here"]:
+        names[f"still running on {work['Machine']}, until that is switched off"].append(work["Name"])
+    for work in goodbye["Elsewhere"]:
+        limit = format_time_span(work.get("LimitSeconds") or 0)
+        if work["Leased"]:
+            heading = (
+                f"ending on {work['Machine']} in {limit}, because it is still starting or has `redeploy`"
+            )
+        else:
+            heading = f"still running on {work['Machine']}, for up to {limit}"
+        names[heading].append(work["Name"])
+    for heading, deployments in names.items():
+        more = f" and {len(deployments) - NAMES_SHOWN} more" if len(deployments) > NAMES_SHOWN else ""
+        yield f"{heading}: {', '.join(deployments[:NAMES_SHOWN])}{more}"
+    if goodbye["Informed"]:
+        yield f"told {', '.join(goodbye['Informed'])} that this site is offline"

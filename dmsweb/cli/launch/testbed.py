@@ -9,10 +9,9 @@ from click.core import ParameterSource
 from capabilities.config.numbers import NUMBERS
 from dmsweb.cli.common.output import Output, build_table
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
-from dmsweb.testbed import bed, engine, site
+from dmsweb.testbed import bed, engine, rules, site
 from dmsweb.testbed import release as releases
-from dmsweb.testbed.rules import links
-from dmsweb.testbed.rules.plan import HOSTS, SITES_MAX, WORKERS_MAX, HomeKind, parse_homes, parse_nat_options
+from dmsweb.testbed.rules import HOSTS, SITES_MAX, WORKERS_MAX, HomeKind, parse_homes, parse_nat_options
 from dmsweb.testbed.stand_ins.processes import build_iroh_relay
 from dmsweb.testbed.state import (
     BedState,
@@ -195,7 +194,7 @@ def partition(session: Session, sides: str) -> None:
     """Cut the links between the groups, and restore links that an earlier partition cut."""
     with lock_testbed(get_testbed_folder(session.home)):
         state = require_running_testbed(get_testbed_folder(session.home))
-        cut = links.parse_partition(sides, [machine.name for machine in state.plan.machines])
+        cut = rules.parse_partition(sides, [machine.name for machine in state.plan.machines])
         state = bed.apply_links(state, state.links.with_cuts(cut))
     _show_links(session, state)
 
@@ -219,7 +218,7 @@ def slow(session: Session, link: str, ms: float) -> None:
     """Delay each packet in one direction by that time, so that a round trip takes twice as much longer."""
     with lock_testbed(get_testbed_folder(session.home)):
         state = require_running_testbed(get_testbed_folder(session.home))
-        endpoints = links.parse_link_pairs(link, [machine.name for machine in state.plan.machines])
+        endpoints = rules.parse_link_pairs(link, [machine.name for machine in state.plan.machines])
         state = bed.apply_links(state, state.links.with_delay(endpoints, ms))
     _show_links(session, state)
 

@@ -1,21 +1,77 @@
-"""`logs`: prints the logs of a deployment's services."""
+"""`logs`: prints or follows the logs of a deployment's services, singly or merged."""
 
+import heapq
+import sys
+import tempfile
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import quote
 
 import click
 
+from capabilities.rules.legacy_text import is_lost_lines_notice
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from deployments.logs.rules.frames import NOTICE, TEXT
 from deployments.logs.rules.query import PREVIOUS
-from dmsweb.cli.common.output import EXIT_FAILED
+from dmsweb.cli.common.output import EXIT_FAILED, LogSanitizer
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployments.project import resolve_deployment_and_services
 from dmsweb.cli.deployments.services import deployment_services_argument, resolve_replica_names
-from dmsweb.cli.logs.follow import follow_logs
-from dmsweb.cli.logs.merged import LogPrinter, print_merged_logs
-from dmsweb.client.instances import fetch_instances, filter_instances_by_name, format_full_name
-from dmsweb.client.optional_requests import suppress_missing_or_forbidden
+from dmsweb.client import answers
+from dmsweb.client.attempt_log import STAMP, AttemptLog
+from dmsweb.client.follower import (
+    DeploymentFollower,
+    LogBegan,
+    LogEnded,
+    LogNotice,
+    LogText,
+    Waiting,
+    join_lines,
+)
+from dmsweb.client.instances import (
+    build_log_path,
+    fetch_instances,
+    filter_instances_by_name,
+    format_full_name,
+)
+from dmsweb.client.logs import iter_whole_lines
+from dmsweb.client.session import suppress_missing_or_forbidden
+
+IN_MEMORY_BYTES = 1 << 20
+
+
+@dataclass(slots=True)
+class LogPrinter:
+    """Prints logs. `width` is that of the longest name so far."""
+
+    session: Session
+    raw: bool
+    prefix: bool = True
+    width: int = 0
+    _safe: dict[str, LogSanitizer] = field(default_factory=dict)
+
+    def print_chunk(self, row: answers.Allocation, kind: bytes, chunk: bytes) -> None:
+        """Print a part of a log as it is."""
+        name = format_full_name(row)
+        if kind == NOTICE and (self.session.json or not is_lost_lines_notice(chunk)):
+            self.session.print_log_notice(name, chunk)
+        elif sys.stdout.isatty() and not self.raw and not self.session.json:
+            self.session.print_log_chunk(name, self._safe.setdefault(name, LogSanitizer()).text(chunk))
+        else:
+            self.session.print_log_chunk(name, chunk)
+
+    def print_lines(self, row: answers.Allocation, kind: bytes, text: bytes) -> None:
+        """Print whole lines under the name of their allocation."""
+        self.width = max(self.width, len(row["name"]))
+        head = f"{row['name']:{self.width}} | ".encode() if self.prefix and not self.session.json else b""
+        if kind == NOTICE and not self.session.json:
+            self.session.print_log_notice(format_full_name(row), head + text)
+            return
+        lines = text.removesuffix(b"\n").split(b"\n")
+        self.print_chunk(row, kind, b"".join(head + line + b"\n" for line in lines))
 
 
 @cli_command(
@@ -134,3 +190,85 @@ def _fetch_log_responses(
         for name in allocation_names or [""]
     }
     return {"Allocations": responses} if len(responses) > 1 else responses.popitem()[1]
+
+
+def follow_logs(
+    printer: LogPrinter,
+    deployment_id: str,
+    names: Sequence[str],
+    allocation_names: set[str],
+    query: Mapping[str, object],
+) -> bool:
+    """Print the logs until the services have ended. Return False if the end of a current instance's log is missing.
+
+    The log of a single allocation passes byte by byte and without a name. `allocation_names` are the known ones.
+    """
+    session = printer.session
+    printer.width = max(map(len, allocation_names), default=0)
+    single_name = min(allocation_names) if len(allocation_names) == 1 else ""
+
+    def has_prefix(log: AttemptLog) -> bool:
+        return log.instance["name"] != single_name
+
+    def print_frame(log: AttemptLog, kind: bytes, text: bytes) -> None:
+        print_text = printer.print_lines if has_prefix(log) else printer.print_chunk
+        print_text(log.instance, kind, text)
+
+    is_complete, begun_instances = True, set()
+    for event in join_lines(DeploymentFollower(session, deployment_id, [query], names).follow(), has_prefix):
+        if session.interrupted:
+            raise KeyboardInterrupt
+        match event:
+            case LogText(log, text):
+                print_frame(log, TEXT, text)
+            case LogNotice(log, text):
+                print_frame(log, NOTICE, text)
+            case LogBegan(log):
+                if build_log_path(log.instance) in begun_instances:
+                    print_frame(log, NOTICE, f"... attempt {log.number} begins\n".encode())
+                begun_instances.add(build_log_path(log.instance))
+            case LogEnded(log) if log.failure is not None:
+                print_frame(log, NOTICE, f"... {log.describe_loss()}\n".encode())
+                is_complete &= not log.instance.get("current", True)
+            case Waiting(reason) if reason:
+                session.output.log(f"... {reason}")
+    return is_complete
+
+
+def print_merged_logs(
+    printer: LogPrinter, rows: Sequence[answers.Allocation], params: Mapping[str, Any]
+) -> bool:
+    """Print the logs in the order of their times. Return False if one of them could not be read."""
+    printer.width = max(len(row["name"]) for row in rows)
+    whole = True
+    with ExitStack() as stack:
+        # One after the other, because a site allows a person only so many downloads at once.
+        files = [stack.enter_context(tempfile.SpooledTemporaryFile(IN_MEMORY_BYTES)) for _ in rows]
+        for row, file in zip(rows, files, strict=True):
+            try:
+                for kind, text in iter_whole_lines(
+                    printer.session.log(build_log_path(row), **{**params, "timestamps": "1"})
+                ):
+                    if kind == NOTICE:
+                        printer.print_lines(row, kind, text)
+                    else:
+                        file.write(text)
+            except Refusal as refusal:
+                if refusal.status in (400, 401, 403):
+                    raise
+                printer.print_lines(row, NOTICE, f"... {refusal.detail}\n".encode())
+                whole = whole and refusal.status == 404  # it has no such attempt
+            file.seek(0)
+        timed = (_attach_timestamps(file, number) for number, file in enumerate(files))
+        for _, number, line in heapq.merge(*timed):
+            printer.print_lines(
+                rows[number], TEXT, line if params.get("timestamps") else STAMP.sub(b"", line)
+            )
+    return whole
+
+
+def _attach_timestamps(lines: Iterable[bytes], number: int) -> Iterator[tuple[bytes, int, bytes]]:
+    at = b""
+    for line in lines:
+        at = match[1] if (match := STAMP.match(line)) else at
+        yield at, number, line

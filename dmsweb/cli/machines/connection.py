@@ -10,7 +10,7 @@ from dmsweb.cli.common.impact import is_at_terminal
 from dmsweb.cli.common.output import Output, build_table
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.client import answers
-from dmsweb.client.optional_requests import suppress_missing_or_forbidden
+from dmsweb.client.session import suppress_missing_or_forbidden
 from node.peers.rules import consent
 
 TEXT_WIDTH = 100

@@ -8,9 +8,8 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.behavior_commands import Cells, call_and_print, call_and_print_table
-from dmsweb.cli.common.impact import is_at_terminal
+from dmsweb.cli.common.impact import is_at_terminal, print_remaining_access
 from dmsweb.cli.common.output import EXIT_FAILED, Output, build_table
-from dmsweb.cli.common.remaining_access import print_remaining_access
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.cli.machines.connection import connect_option, list_consent_options, settle_consent
 from dmsweb.cli.machines.machine import propose_onboarding

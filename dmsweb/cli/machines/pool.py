@@ -4,9 +4,8 @@ import click
 
 from capabilities.rules.product import DMS
 from dmsweb.cli.common.behavior_commands import call_and_print
-from dmsweb.cli.common.listing import format_age
 from dmsweb.cli.common.options import FiniteNumber
-from dmsweb.cli.common.output import Output, build_table
+from dmsweb.cli.common.output import Output, build_table, format_age
 from dmsweb.cli.common.session import cli_command
 from dmsweb.client import answers
 from node.pages.rules.formats import describe_connection, format_core_number, format_gib

@@ -19,7 +19,7 @@ from dmsweb.cli.common.output import EXIT_FAILED, Output, build_table
 from dmsweb.cli.common.session import HELP_OPTIONS, Session, cli_command, create_command_group
 from dmsweb.cli.common.text_files import read_text
 from dmsweb.client import answers
-from dmsweb.client.optional_requests import warn_on_refusal
+from dmsweb.client.session import warn_on_refusal
 lazy from dmsweb.cli.common.signing import build_signed_envelope, read_token_file, verify_and_unwrap_reply
 
 _REPLY_TIMEOUT_S = NUMBERS.envelope_max_ahead_s + 10.0

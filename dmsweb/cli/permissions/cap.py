@@ -15,9 +15,8 @@ lazy from django.utils import timezone
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.accounts.user import record_cli_audit, set_up_account_services
-from dmsweb.cli.common.impact import change_confirmed
+from dmsweb.cli.common.impact import change_confirmed, print_remaining_access
 from dmsweb.cli.common.output import Output, build_table
-from dmsweb.cli.common.remaining_access import print_remaining_access
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.cli.common.text_files import read_text
 from dmsweb.client import answers

@@ -12,8 +12,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.rules.times import NS, parse_time_or_span
 from dmsweb.cli.accounts.user import record_cli_audit, set_up_account_services
-from dmsweb.cli.common.impact import change_confirmed
-from dmsweb.cli.common.remaining_access import describe_remaining_access, print_remaining_access
+from dmsweb.cli.common.impact import change_confirmed, describe_remaining_access, print_remaining_access
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.permissions.cap import (
     NODE,

@@ -12,12 +12,11 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.text.command import ShellOperatorError, split_plain_command
-from deployments.ensemble.text.gpu_shorthand import RAM_WITH_GPU
-from deployments.ensemble.text.shorthand import ShorthandError
+from deployments.ensemble.text.shorthand import RAM_WITH_GPU, ShorthandError
 from dmsweb.cli.arrays.options import ArrayOptions, after_options, array_options
 from dmsweb.cli.common.command_line import get_split_arguments
+from dmsweb.cli.common.deploy_options import on_option
 from dmsweb.cli.common.gpu_option import GpuShorthand
-from dmsweb.cli.common.on_option import on_option
 from dmsweb.cli.common.options import FiniteNumber, Seconds, deadline_option, queue_option
 from dmsweb.cli.common.output import EXIT_DMS_ERROR
 from dmsweb.cli.common.session import Session, cli_command
@@ -33,7 +32,6 @@ from dmsweb.cli.run.docker_syntax import DockerSize, RunCommand
 from dmsweb.cli.run.script_options import script_options
 from dmsweb.cli.run.timing_options import timing_options
 from dmsweb.client.errors import InvalidArgument
-from dmsweb.client.job_secrets import add_secrets
 from dmsweb.client.results.mapping import ResultMapping
 from dmsweb.client.scripts.script_run import ScriptOptions, ScriptRun
 from dmsweb.client.single_task import (
@@ -45,7 +43,7 @@ from dmsweb.client.single_task import (
     render_ensemble,
 )
 from dmsweb.client.submission import DeploymentOptions
-from dmsweb.client.task_preparation import PreparedTask, Rerun, TaskInputs, prepare_task
+from dmsweb.client.task_preparation import PreparedTask, Rerun, TaskInputs, add_secrets, prepare_task
 from node.machines.rules.executors import get_abilities
 lazy from dmsweb.cli.deployments.show import print_inherited_publications
 lazy from dmsweb.client.env_files import resolve_env_options

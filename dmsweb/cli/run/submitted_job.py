@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from capabilities.rules.product import DMS
-from deployments.ensemble.text.gpu_shorthand import parse_gpus
+from deployments.ensemble.text.shorthand import parse_gpus
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployments.project import fetch_display_name
 from dmsweb.cli.files.stdin import StdinFeeder

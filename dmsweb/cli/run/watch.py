@@ -20,15 +20,17 @@ from dmsweb.cli.common.output import EXIT_DMS_ERROR, EXIT_TIMED_OUT
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.exec.execute import EXEC, build_terminal_fields
 from dmsweb.cli.files.stdin import ENDED_CODES, NOT_YET, StdinFeeder
-from dmsweb.cli.run.command_output import STREAMS, CommandOutput, discard_writes
-from dmsweb.cli.run.outcome import (
+from dmsweb.cli.run.output import (
     BY_SIGNAL,
+    STREAMS,
+    CommandOutput,
+    StartProgress,
     derive_exit_code,
+    discard_writes,
     explain_failure,
     explain_stop,
     was_stopped,
 )
-from dmsweb.cli.run.start_progress import StartProgress
 from dmsweb.client.attempt_log import AttemptLog
 from dmsweb.client.follower import (
     DeploymentFollower,

@@ -22,8 +22,8 @@ from dmsweb.cli.deployments.project import (
 )
 from dmsweb.cli.deployments.services import resolve_replica_names
 from dmsweb.cli.ssh import config, handover
-from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 from dmsweb.client.saved_login import SavedLogin
+from dmsweb.client.session import suppress_missing_or_forbidden
 lazy from dmsweb.cli.ssh.channels import SshDestination
 lazy from dmsweb.cli.ssh.server import serve_ssh_on_stdio
 lazy from dmsweb.cli.ssh.sharing import SharedServer, fork_server

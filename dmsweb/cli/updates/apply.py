@@ -7,9 +7,8 @@ import click
 from deployments.compose.naming import derive_allocation_name
 from deployments.ensemble.parse import has_schedule
 from dmsweb.cli.backups.volumes import back_up_deployment_volumes
-from dmsweb.cli.common.on_option import on_option
+from dmsweb.cli.common.deploy_options import build_reset_fields, on_option, reset_option
 from dmsweb.cli.common.options import Seconds
-from dmsweb.cli.common.reset_option import build_reset_fields, reset_option
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.consent import own_machines_option
 from dmsweb.cli.deployments.deploy import submit_and_report

@@ -20,7 +20,7 @@ from dmsweb.cli.common.session import (
 from dmsweb.client import answers
 from dmsweb.client.volumes.lookup import build_volume_selector
 from dmsweb.client.waiting import sleep_before_next_poll
-from node.actors.rules.impact import DELETES_DATA
+from node.actors.rules.headers import DELETES_DATA
 from node.machines.rules.quantities import format_mebibytes
 from node.pages.rules.formats import format_count
 

@@ -1,12 +1,13 @@
-"""The file in which the client keeps its history. Paths in it are resolved."""
+"""The file of the client's history, and its notes of what the person was told or asked. Paths are resolved."""
 
+import os
 import sqlite3
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
-from dmsweb.client.reporting import Reporter
+from dmsweb.client.session import Reporter
 from dmsweb.home import Home
 
 FILE: Final = "downloads.sqlite3"
@@ -92,3 +93,27 @@ def bound_paths_below(folder: Path) -> tuple[bytes, bytes]:
     """Return the two values between which the paths below a folder are sorted. The first is their prefix."""
     top = bytes(folder).rstrip(b"/")
     return top + b"/", top + b"0"
+
+
+class FolderNotes:
+    """The notes of a resolved folder. Each has a topic, a path in the folder, and a value."""
+
+    def __init__(self, history: History, folder: Path) -> None:
+        self._history = history
+        self._prefix, self._end = bound_paths_below(folder)
+
+    def load(self, topic: str) -> dict[str, str]:
+        """Return the values of a topic by path."""
+        query = "SELECT path, value FROM notes WHERE path > ? AND path < ? AND topic = ?"
+        rows = self._history.query(query, self._prefix, self._end, topic)
+        return {os.fsdecode(path.removeprefix(self._prefix)): value for path, value in rows}
+
+    def save(self, topic: str, values: Mapping[str, str]) -> None:
+        """Store values by path."""
+        rows = [(self._prefix + os.fsencode(path), topic, value) for path, value in values.items()]
+        self._history.write("INSERT OR REPLACE INTO notes VALUES (?, ?, ?)", rows)
+
+    def list_new(self, topic: str, values: Mapping[str, str]) -> list[str]:
+        """Return the paths whose values are not the stored ones."""
+        known = self.load(topic) if values else {}
+        return [path for path, value in values.items() if known.get(path) != value]

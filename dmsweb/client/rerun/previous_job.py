@@ -1,32 +1,36 @@
-"""Decides whether `run` makes a new job or continues the last one, and submits the ensemble accordingly."""
+"""Decides whether `run` makes a new job or continues the last one. Equal commands submit in turn."""
 
 import hashlib
 import json
 import os
 import shlex
+import time
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote
 
+from capabilities.rules.file_locks import hold_file_lock_when_free
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.job_defaults import RUN_COMMAND, RUN_FOLDER
 from deployments.rules.overrides import Setting
 from dmsweb.client import answers
 from dmsweb.client.instances import build_log_path, fetch_instances
-from dmsweb.client.optional_requests import suppress_missing_or_forbidden
 from dmsweb.client.rerun.changed_files import describe_changes_since
 from dmsweb.client.scripts.lender import Lender
-from dmsweb.client.session import SiteSession
+from dmsweb.client.session import SiteSession, suppress_missing_or_forbidden
 from dmsweb.client.single_task import SingleTask
 from dmsweb.client.submission import Submitter
 from dmsweb.client.waiting import watch_site
 
 # The members of a request for a new deployment that a request for a new version has, too.
 VERSION_MEMBERS: Final = ("Ensemble", "DeadlineSeconds", "MaxRuntimeSeconds", "Machines", "On", "Queue")
+
+RETRY_S: Final = 0.05
 
 
 def encode_folder(folder: Path) -> str:
@@ -189,3 +193,20 @@ def fetch_previous_job(session: SiteSession, identity: RunIdentity) -> answers.P
     with suppress_missing_or_forbidden():
         return unknown | session.call("/dms/node/deployment/new/previous", request)
     return unknown
+
+
+def lock_command(session: SiteSession, key: str) -> ExitStack:
+    """Wait for the lock of a command, and return what releases it. A home that cannot be written has no locks."""
+    report_once = cache(
+        partial(session.output.log, "waiting for an equal command, which is submitting its job")
+    )
+
+    def wait() -> None:
+        report_once()
+        time.sleep(RETRY_S)
+
+    lock = ExitStack()
+    with suppress(OSError):
+        session.home.root.mkdir(mode=0o700, parents=True, exist_ok=True)
+        lock.enter_context(hold_file_lock_when_free(session.home.path("run", f"command.{key}"), wait))
+    return lock

@@ -32,10 +32,10 @@ from deployments.formats.entries import (
     quote_file_name,
 )
 from deployments.results.rules.manifest import CHUNKS_PER_DOWNLOAD_MAX
-from dmsweb.client.reporting import ByteCounter
 from dmsweb.client.results.manifest import RemoteManifest
 from dmsweb.client.results.staging import StagingArea
 from dmsweb.client.retry import is_transient
+from dmsweb.client.session import ByteCounter
 from dmsweb.client.uploads.downloaded_hashes import CheckedFile, DownloadedHashes
 from workers.browse.tree import format_file_name
 from workers.browse.unpacker import require_spare_disk

@@ -15,13 +15,12 @@ from capabilities.rules.refusal import Refusal
 from deployments.results.rules.descriptions import AttemptResults, OmissionKind
 from dmsweb.client.history.database import open_history
 from dmsweb.client.history.jobs import JobRecord, find_job, save_job
-from dmsweb.client.optional_requests import is_missing_or_forbidden
 from dmsweb.client.results.manifest import RemoteManifest, report_fetched
 from dmsweb.client.results.mapping import ResultMapping
 from dmsweb.client.results.placement import Destination
 from dmsweb.client.results.receiving import receive_manifest
 from dmsweb.client.retry import retry_while_unreachable
-from dmsweb.client.session import SiteSession
+from dmsweb.client.session import SiteSession, is_missing_or_forbidden
 from dmsweb.client.single_task import FOLDER
 from dmsweb.client.waiting import retry_during_outage
 from workers.browse.tree import FileOperationError, format_file_name

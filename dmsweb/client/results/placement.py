@@ -25,8 +25,16 @@ from deployments.code.rules.files import is_code_name, is_settings_name
 from dmsweb.client.history.results import FOLDER as FOLDER_STAMP
 from dmsweb.client.history.results import Overlap, Producer, Result, ResultHistory
 from dmsweb.client.results import file_kinds
-from dmsweb.client.results.kept_files import KeptFiles, is_folder, move_path
-from dmsweb.client.results.staging import EARLIER, VERSIONS, WITHHELD, StagingArea, iter_tree
+from dmsweb.client.results.staging import (
+    EARLIER,
+    VERSIONS,
+    WITHHELD,
+    KeptFiles,
+    StagingArea,
+    is_folder,
+    iter_tree,
+    move_path,
+)
 from dmsweb.client.scripts.project import is_personal_folder
 from dmsweb.client.single_task import FOLDER
 from workers.browse.tree import CHUNK_BYTES, FileOperationError, format_file_name

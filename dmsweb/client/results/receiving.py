@@ -9,20 +9,19 @@ from typing import IO
 
 from dmsweb.client.history.database import open_history
 from dmsweb.client.history.results import Producer, ResultHistory, iter_downloaded_files
-from dmsweb.client.reporting import NAMED_MAX, Reporter, join_first
 from dmsweb.client.results.assembly import ResultsAssembler, Retry, StagedResults
-from dmsweb.client.results.kept_files import NEWEST_VERSIONS_KEPT
 from dmsweb.client.results.manifest import RemoteManifest
 from dmsweb.client.results.placement import Destination, Origin, PlacementReport, ResultsPlacer
 from dmsweb.client.results.staging import (
     EARLIER,
+    NEWEST_VERSIONS_KEPT,
     VERSIONS,
     WITHHELD,
     StagingArea,
     lock_folder,
     open_staging_area,
 )
-from dmsweb.client.session import SiteSession
+from dmsweb.client.session import NAMED_MAX, Reporter, SiteSession, join_first
 from dmsweb.client.uploads.downloaded_hashes import DownloadedHashes
 from workers.browse.flush import flush_folder
 from workers.browse.tree import FOLDER, Tree, format_file_name

@@ -3,8 +3,7 @@
 from dataclasses import dataclass
 
 from dmsweb.client import answers
-from dmsweb.client.optional_requests import suppress_missing_or_forbidden
-from dmsweb.client.session import SiteSession
+from dmsweb.client.session import SiteSession, suppress_missing_or_forbidden
 from dmsweb.client.submission import build_on_field
 
 

@@ -1,20 +1,28 @@
-"""Makes an ordinary task of a script: an image, an upload, a command, and the packages to install."""
+"""Makes a task of a script, with its image, upload, arguments and packages, and explains its usual failures."""
 
 import os
 import posixpath
 import re
 import shlex
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path, PurePosixPath
+from typing import Final
 
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.variables import drop_variables, parse_variables
 from deployments.code.summary import COMMIT, UNCOMMITTED
 from deployments.ensemble.job_defaults import derive_job_name
 from deployments.ensemble.workload.python import PythonEnvironment
-from deployments.formats.selection.arguments import is_provided_in_job
-from deployments.scripts.dependencies import Project, find_project
+from deployments.formats.entries import NAME_MAX
+from deployments.formats.selection.arguments import (
+    SHORT_OPTION,
+    is_provided_in_job,
+    is_spelled_as_path,
+    list_innermost_values,
+)
+from deployments.scripts.dependencies import REQUIREMENTS, Project, Tool, find_project
 from deployments.scripts.local_path import LOCAL_PATH_VARIABLE, encode_local_paths
 from deployments.scripts.notebooks import (
     derive_output_path,
@@ -25,19 +33,119 @@ from deployments.scripts.notebooks import (
 from deployments.scripts.passwords import list_files_to_send
 from dmsweb.client.errors import InvalidArgument
 from dmsweb.client.results.mapping import ResultMapping
-from dmsweb.client.scripts.argument_paths import NamedPath, PathTranslator, iter_named_paths
 from dmsweb.client.scripts.command import (
     ScriptCommand,
     is_script_form,
     parse_project_command,
     parse_script_command,
 )
-from dmsweb.client.scripts.hints import explain_misplaced_option, explain_missing_module
 from dmsweb.client.scripts.project import LocalTree, is_personal_folder
-from dmsweb.client.selection.git import read_commit
+from dmsweb.client.selection.local_folder import read_commit
 from dmsweb.client.selection.named_paths import require_included_paths
 from dmsweb.client.selection.upload import SelectedUpload, UploadOptions
 from dmsweb.client.single_task import FOLDER, SingleTask
+
+# An argument in one of these is a path, even if this computer has no such folder.
+USUAL_TOP_FOLDERS: Final = frozenset(
+    {
+        "content",
+        "data",
+        "datasets",
+        "home",
+        "in",
+        "input",
+        "kaggle",
+        "media",
+        "mnt",
+        "models",
+        "out",
+        "output",
+    }
+    | {"outputs", "results", "root", "runs", "scratch", "Users", "Volumes", "workspace"}
+)
+_SEPARATORS: Final = r"""\s=,:;@<>|&\[\]{}()"'"""
+# A path follows a separator. Of several slashes it has the last, but in a URL a host follows the first two.
+_START: Final = re.compile(
+    rf"(?:{SHORT_OPTION}|^|(?<=[{_SEPARATORS}])(?!(?<=:)//[^/]))(?:/+(?=/))?+(?=[^{_SEPARATORS}])"
+)
+_END: Final = re.compile(rf"[{_SEPARATORS}]|\Z")
+_END_OF_NAME: Final = re.compile(rf"[/{_SEPARATORS}]|\Z")
+
+_MISSING_MODULE: Final = re.compile(r"No module named '?([A-Za-z_]\w*)('|$)", re.MULTILINE)
+# Packages whose names differ from those of their modules. The module's name may belong to a stranger's package.
+PACKAGES: Final = {
+    "Crypto": "pycryptodome",
+    "PIL": "pillow",
+    "attr": "attrs",
+    "bs4": "beautifulsoup4",
+    "cv2": "opencv-python",
+    "dateutil": "python-dateutil",
+    "dotenv": "python-dotenv",
+    "faiss": "faiss-cpu",
+    "fitz": "pymupdf",
+    "git": "gitpython",
+    "hydra": "hydra-core",
+    "pkg_resources": "setuptools<81",
+    "skimage": "scikit-image",
+    "sklearn": "scikit-learn",
+    "yaml": "pyyaml",
+}
+OWN_OPTIONS: Final = ("--gpu", "--results", "--secret", "--on", "--detach", "--with")
+
+
+@dataclass(frozen=True, slots=True)
+class NamedPath:
+    """A path as an argument has it, and its place on this computer."""
+
+    text: str
+    place: Path
+
+
+@dataclass(frozen=True, slots=True)
+class PathTranslator:
+    """Rewrites the paths that enter the project `folder` from outside. Those into the job's `mounts` stay."""
+
+    folder: Path
+    mounts: Sequence[str] = ()
+    # False if the job starts elsewhere on purpose, so that a relative path is meant from there.
+    reads_relative_paths: bool = True
+
+    def map_to_container(self, place: Path) -> str:
+        """Return the job's path for a place in the project."""
+        return posixpath.normpath(posixpath.join(FOLDER, place.relative_to(self.folder).as_posix()))
+
+    def translate_word(self, word: str) -> str:
+        """Return an argument in which each path into the project names the same file in the job."""
+        if "/" not in word or "\0" in word:
+            return word
+        parts, done = [], 0
+        for start in (match.end() for match in _START.finditer(word)):
+            if start >= done:
+                end = _find_end_of_path(word, start)
+                parts += [word[done:start], self.translate_path(word[start:end])]
+                done = end
+        return "".join(parts) + word[done:]
+
+    def translate_path(self, text: str) -> str:
+        """Return the path with the job's name for the point at which it last enters the project."""
+        is_relative = not text.startswith(("/", "~/"))
+        if "/" not in text or self._is_mounted(text) or (is_relative and not self.reads_relative_paths):
+            return text
+        steps = _expand_home(text).split("/")
+        place = Path.cwd() if is_relative else Path("/")
+        translated = steps
+        for index, step in enumerate(steps):
+            was_inside = place.is_relative_to(self.folder)
+            # A link inside the project travels as a link.
+            is_followed = step == ".." or not was_inside
+            place = Path(os.path.realpath(place / step)) if is_followed else place / step
+            if place.is_relative_to(self.folder) and not was_inside:
+                translated = [self.map_to_container(place), *steps[index + 1 :]]
+        return "/".join(translated) if place.is_relative_to(self.folder) else text
+
+    def _is_mounted(self, text: str) -> bool:
+        mounts = (mount for mount in self.mounts if not self.folder.is_relative_to(mount))
+        return any(map(Path(text).is_relative_to, mounts))
 
 
 @dataclass(frozen=True, slots=True)
@@ -281,3 +389,90 @@ def _find_travelling_folder(project: Project, arguments: Sequence[str]) -> Path:
     places = [Path.cwd(), *(named.place for named in iter_named_paths(arguments))]
     needed = [place for place in places if place.is_relative_to(folders[-1])]
     return next(top for top in folders if all(place.is_relative_to(top) for place in needed))
+
+
+def iter_named_paths(arguments: Iterable[str], project: Path | None = None) -> Iterator[NamedPath]:
+    """Yield the values that are certainly paths: by their spelling, or because their folder exists.
+
+    With `project`, the arguments are those of the job, which has that folder at /work.
+    """
+    top_folders = {*USUAL_TOP_FOLDERS, Path(FOLDER).name}
+    with suppress(OSError):
+        top_folders.update(path.name for path in Path("/").iterdir())
+    for word in arguments:
+        for value in () if "\0" in word else list_innermost_values(word):
+            is_in_folder = "/" in value[1:] and not value.startswith("/") and _is_folder(value.split("/")[0])
+            if is_spelled_as_path(value, top_folders) or is_in_folder:
+                path = Path(_expand_home(value))
+                if project and path.is_relative_to(FOLDER):
+                    path = project / path.relative_to(FOLDER)
+                yield NamedPath(value, Path(os.path.realpath(path)))
+
+
+def _find_end_of_path(word: str, start: int) -> int:
+    """Return the position of the next separator that is no part of an existing name, as a space may be."""
+    existing = start
+    for match in _END_OF_NAME.finditer(word, start + 1):
+        if os.path.lexists(_expand_home(word[start : match.end() if match[0] == "/" else match.start()])):
+            existing = match.start()
+        elif match[0] == "/" or match.start() - existing > NAME_MAX:
+            break
+    return next(_END.finditer(word, existing)).start()
+
+
+def _expand_home(text: str) -> str:
+    """Expand only `~/`: to Hydra, `~key` removes a key, and `~` is null."""
+    return os.path.expanduser(text) if text.startswith("~/") else text  # noqa: PTH111 - it never raises
+
+
+def _is_folder(text: str) -> bool:
+    return os.path.isdir(text)  # noqa: PTH112 - any text
+
+
+def explain_missing_module(output: str, project: Project, uploaded: Path) -> str:
+    """Return what to write where, if a job's last output names a missing module; else an empty text."""
+    missing = _MISSING_MODULE.findall(output)
+    if not missing:
+        return ""
+    module = missing[-1][0]
+    if project.is_personal and _has_module(project.folder, module):
+        return (
+            f"only the script travels from {project.folder}; move it and {module} into a folder of their own"
+        )
+    for folder in project.tree.list_candidate_folders(project.folder)[1:]:
+        if _has_module(folder, module):
+            if folder.is_relative_to(uploaded):
+                return ""
+            return f"{module} lies above the project {uploaded}; add --upload {shlex.quote(str(folder))}"
+    if _has_module(project.folder, module):
+        return ""
+    package = PACKAGES.get(module, module)
+    return f"{_describe_addition(package, project)}, or try it with --with {shlex.quote(package)}"
+
+
+def _has_module(folder: Path, module: str) -> bool:
+    return any(next(folder.glob(pattern), None) for pattern in (f"{module}.py", f"{module}/*.py"))
+
+
+def _describe_addition(package: str, project: Project) -> str:
+    dependencies, quoted = project.dependencies, shlex.quote(package)
+    if project.is_personal and dependencies is None:
+        return f"name the package in the script with uv add --script SCRIPT {quoted}"
+    if dependencies is None:
+        return f"write the line {package} into {project.folder / REQUIREMENTS}"
+    file = project.folder / dependencies.file
+    return {
+        Tool.SCRIPT: f'add "{package}" to the dependencies at the top of {file}',
+        Tool.UV: f"run uv add {quoted} in {project.folder}",
+        Tool.POETRY: f"run poetry add {quoted} in {project.folder}",
+        Tool.PIP: f"add the line {package} to {file}",
+    }.get(dependencies.tool, f"add {package} to {file}")
+
+
+def explain_misplaced_option(arguments: Sequence[str]) -> str:
+    """Return a hint if a failed script has got an option that was probably meant for `run`; else an empty text."""
+    names = [argument.partition("=")[0] for argument in arguments]
+    option = next((name for name in names if name in OWN_OPTIONS), None)
+    return (
+        f"{option} went to the script; if it was meant for run, write it before the script" if option else ""
+    )

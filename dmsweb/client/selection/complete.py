@@ -9,12 +9,12 @@ from capabilities.rules.refusal import Refusal
 from deployments.formats.ignore import DMSIGNORE, DOCKERIGNORE, IgnoreRules
 from deployments.formats.selection.credentials import is_credential_path
 from deployments.formats.selection.model import Omission, Purpose, Selection, SelectionRequest
-from dmsweb.client.reporting import NAMED_MAX
 from dmsweb.client.selection.local_folder import LocalFolder
 from dmsweb.client.selection.report import format_include_options, format_omission
+from dmsweb.client.session import NAMED_MAX
 from dmsweb.home import Home
 lazy from deployments.ensemble.workload.build import DOCKERFILE_MAX_BYTES
-lazy from deployments.images.dockerfile.copied_paths import filter_copied
+lazy from deployments.images.dockerfile import filter_copied
 
 
 def select_build_context(

@@ -13,11 +13,8 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.formats.paths import iter_path_prefixes
 from deployments.formats.selection.model import Reason, Selection, SelectionRequest
-from dmsweb.client.history.database import open_history
-from dmsweb.client.history.notes import FolderNotes
+from dmsweb.client.history.database import FolderNotes, open_history
 from dmsweb.client.history.results import FOLDER, Overlap, Result, ResultHistory
-from dmsweb.client.reporting import NAMED_MAX, join_first
-from dmsweb.client.selection.broken_links import report_broken_links
 from dmsweb.client.selection.local_folder import LocalFolder
 from dmsweb.client.selection.named_paths import (
     add_link_targets,
@@ -30,8 +27,9 @@ from dmsweb.client.selection.report import (
     describe_omissions,
     find_mentioned_paths,
     format_include_options,
+    report_broken_links,
 )
-from dmsweb.client.session import SiteSession
+from dmsweb.client.session import NAMED_MAX, SiteSession, join_first
 from dmsweb.client.uploads.listing import Listings
 from dmsweb.home import Home
 from node.machines.rules.quantities import format_byte_size

@@ -12,7 +12,7 @@ from capabilities.config.numbers import NUMBERS, Numbers
 from capabilities.rules.refusal import Refusal
 from deployments.compose.file_names import DOTENV, NAMES, OVERRIDES
 from deployments.compose.notes import FolderLister, TextFileReader, Translation
-from deployments.compose.project.name import VARIABLE as NAME_VARIABLE
+from deployments.compose.project.variables import VARIABLE as NAME_VARIABLE
 from deployments.compose.project.variables import load_variables_quietly
 from deployments.compose.translation import (
     SERVICE_PROFILE_PREFIX,

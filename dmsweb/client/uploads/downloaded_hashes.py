@@ -15,8 +15,7 @@ from typing import Final
 
 from capabilities.rules.atomic_files import PRIVATE
 from deployments.formats.entries import BundleEntry, parse_mtime_ns
-from dmsweb.client.uploads.change_times import has_reliable_change_times
-from dmsweb.client.uploads.hash_cache import FOLDER, KEPT_S
+from dmsweb.client.uploads.hash_cache import FOLDER, KEPT_S, has_reliable_change_times
 from dmsweb.client.uploads.listing import format_stamp
 from dmsweb.home import Home
 

@@ -1,8 +1,13 @@
-"""Lists a folder of this computer. The selection and the scan share the result, so each file is looked at once."""
+"""Lists a folder of this computer, and reads its ignore files."""
 
 import os
+import stat
 from collections.abc import Iterable
+from pathlib import Path
 from typing import NamedTuple
+
+from capabilities.rules.refusal import Refusal
+from deployments.formats.selection.gitignore import GITIGNORE_MAX_BYTES
 
 
 class ListedFile(NamedTuple):
@@ -41,4 +46,24 @@ def format_stamp(status: os.stat_result) -> bytes:
         status.st_size,
         status.st_mtime_ns,
         status.st_ctime_ns,
+    )
+
+
+def read_ignore_file(path: Path) -> bytes | None:
+    """Return the content of an ignore file; None if there is none. Raises Refusal if it cannot be read."""
+    try:
+        if stat.S_ISREG(path.stat().st_mode):
+            with path.open("rb") as file:
+                return file.read(GITIGNORE_MAX_BYTES + 1)
+        problem = "it is no file"
+    except FileNotFoundError, NotADirectoryError:
+        if not os.path.lexists(path):
+            return None
+        problem = "it is a link that leads nowhere"
+    except OSError as error:
+        problem = str(error.strerror)
+    raise Refusal(
+        "unreadable_file",
+        f"{path} cannot be read: {problem}",
+        hint="nothing is sent, because it may name private files; repair or delete it",
     )

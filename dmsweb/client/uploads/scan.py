@@ -41,8 +41,7 @@ from deployments.formats.shared_chunks import (
     is_boundary,
     pack_small_files,
 )
-from dmsweb.client.uploads.change_times import ChangeTimes
-from dmsweb.client.uploads.hash_cache import HashCache, Record
+from dmsweb.client.uploads.hash_cache import ChangeTimes, HashCache, Record
 from dmsweb.client.uploads.listing import ListedFile, Listings, format_stamp, list_folder
 
 # Such a file has a section of its own: its long line must not travel again with each edit of a neighbour.

@@ -14,8 +14,7 @@ from deployments.compose.translation import find_compose_service_names
 from deployments.ensemble.problems import Problem
 from deployments.formats.answers import Doubt
 from deployments.formats.attached_compose_file import attach_compose_file
-from dmsweb.client.optional_requests import warn_on_refusal
-from dmsweb.client.session import SiteSession
+from dmsweb.client.session import SiteSession, warn_on_refusal
 from dmsweb.client.uploads.compose import ComposeFiles, read_compose
 from dmsweb.client.uploads.ensemble_file import read_valid_ensemble_text, report_ensemble_warnings
 from dmsweb.client.uploads.uploads import Uploads

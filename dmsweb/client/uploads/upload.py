@@ -13,10 +13,9 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.formats.bundle import CHUNKS_PER_REQUEST_MAX, encode_length_prefix
 from deployments.formats.ignore import PathFilter
-from dmsweb.client.reporting import ByteCounter
 from dmsweb.client.retry import retry_while_unreachable
 from dmsweb.client.selection.upload import SelectedUpload, UploadOptions, select_upload
-from dmsweb.client.session import SiteSession
+from dmsweb.client.session import ByteCounter, SiteSession
 from dmsweb.client.uploads.downloaded_hashes import DownloadedHashes
 from dmsweb.client.uploads.hash_cache import HashCache, locate_hash_cache
 from dmsweb.client.uploads.listing import Listings

@@ -26,7 +26,7 @@ from dmsweb.client.selection.report import describe_omissions
 from dmsweb.client.selection.upload import UploadOptions, require_within_limits, select_upload_files
 from dmsweb.client.session import SiteSession
 from dmsweb.client.uploads.hash_cache import HashCache, locate_hash_cache
-from dmsweb.client.uploads.ignore import read_ignore_file
+from dmsweb.client.uploads.listing import read_ignore_file
 from dmsweb.client.uploads.repository import fetch_repository_on_site
 from dmsweb.client.uploads.scan import scan_into_bundle
 from dmsweb.client.uploads.upload import upload_path

@@ -1,7 +1,8 @@
-"""Brings a folder into a volume and back, without a container."""
+"""Selects the files of a folder, and brings them into a volume and back, without a container."""
 
 import os
-from collections.abc import Callable, Iterator, Mapping, Sequence
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -11,15 +12,21 @@ from typing import Final, TypedDict
 
 from capabilities.rules.legacy_text import is_not_a_folder_error
 from capabilities.rules.refusal import Refusal
+from deployments.formats.ignore import DMSIGNORE, IgnorePatterns, IgnoreRules
+from dmsweb.client.errors import InvalidArgument
 from dmsweb.client.retry import retry_while_unreachable
-from dmsweb.client.session import SiteSession
+from dmsweb.client.selection.complete import require_no_withheld_credentials, scan_copied_folder
+from dmsweb.client.selection.named_paths import require_included_paths
+from dmsweb.client.session import Reporter, SiteSession
 from dmsweb.client.uploads.file_operation import RemoteFileOperation
+from dmsweb.client.uploads.listing import read_ignore_file
 from dmsweb.client.volumes.lookup import build_volume_selector, find_volume, get_or_create_volume
-from dmsweb.client.volumes.selection import decode_path, describe_broken_links, read_exclusions
-from workers.browse.tree import WITHHELD, FileOperationError, format_file_name
+from dmsweb.home import Home
+from workers.browse.tree import LINKS_MAX, WITHHELD, FileOperationError, format_file_name
 from workers.transfers.dry_run import DryRun
 from workers.transfers.endpoint import TransferEndpoint
 from workers.transfers.exclusions import Exclusions
+from workers.transfers.listing import VolumeEntry
 from workers.transfers.sync import LocalEndpoint, SyncPass
 
 FILES: Final = "/dms/node/volume/files"
@@ -214,3 +221,89 @@ class _OperationStream:
 
     def close_input(self) -> None:
         self.work.end_input()
+
+
+def read_exclusions(
+    output: Reporter,
+    folder: Path,
+    patterns: Sequence[str],
+    *,
+    uploads: bool,
+    delete: bool,
+    no_ignore: bool,
+    include: Sequence[str] = (),
+    home: Home | None = None,
+) -> Exclusions:
+    """Combine `--exclude` and `--include` with the folder's `.dmsignore`. Raises Refusal for withheld credentials.
+
+    A download brings what an upload leaves out, but never deletes it: those files exist only on this computer.
+    """
+    if include and not uploads:
+        raise InvalidArgument("--include is for the way into a volume")
+    excluded = IgnoreRules([_parse_exclude(pattern) for pattern in patterns])
+    if not (uploads or delete):
+        return Exclusions(skipped=excluded, protected=excluded)
+    files = list(excluded.files)
+    if not no_ignore and (content := read_ignore_file(folder / DMSIGNORE)) is not None:
+        files.append(IgnorePatterns(content, DMSIGNORE))
+        effect = "skipping" if uploads else "not deleting"
+        output.log(f"{effect} what {folder / DMSIGNORE} names; --no-ignore turns that off")
+    included = require_included_paths(folder, include)
+    selection = scan_copied_folder(folder, included, excluded, uses_dmsignore=not no_ignore, home=home)
+    if not uploads:
+        files += [_match_only(credential.path) for credential in selection.withheld_credentials]
+        return Exclusions(skipped=excluded, protected=IgnoreRules(files))
+    require_no_withheld_credentials(folder, selection, remedy=f"add --exclude, or name them in {DMSIGNORE}")
+    ignored = IgnoreRules(files)
+    if included:
+        ignored = IgnoreRules(files, {path for path in selection.sent if ignored.matches(os.fsencode(path))})
+    return Exclusions(skipped=ignored, protected=ignored)
+
+
+def _match_only(path: str) -> IgnorePatterns:
+    pattern = re.sub(r"[][*?\\]", r"\\\g<0>", path).replace("\n", "?")
+    return IgnorePatterns(os.fsencode(f"/{pattern}"), "credentials")
+
+
+def _parse_exclude(pattern: str) -> IgnorePatterns:
+    """As with rsync and Git, a pattern without a slash in it matches at any depth."""
+    if not pattern.strip("/ ") or "\n" in pattern or pattern.startswith("!"):
+        raise InvalidArgument(
+            f"--exclude {pattern!r}: give a name or a path, such as '*.pyc' or /build; exceptions belong in {DMSIGNORE}"
+        )
+    start = "/" if "/" in pattern.rstrip("/") else "**/"
+    return IgnorePatterns(os.fsencode(start + pattern), "--exclude")
+
+
+def decode_path(path: str) -> str:
+    """Return a path of a listing as this computer spells it."""
+    return os.fsdecode(path.encode("latin-1", "replace"))
+
+
+def describe_broken_links(folder: Path, links: Iterable[VolumeEntry], skipped: IgnoreRules) -> Iterator[str]:
+    """Describe those links of a folder whose targets are no part of a copy without the `skipped` paths."""
+    for link in links:
+        path = decode_path(link.path)
+        if problem := _follow_link(folder, path, skipped):
+            yield f"{format_file_name(path)} -> {format_file_name(decode_path(link.to))} {problem}"
+
+
+def _follow_link(folder: Path, path: str, skipped: IgnoreRules) -> str:
+    """Go step by step, because a link that leaves the folder and returns to it works only on this computer."""
+    steps, reached, followed = list(reversed(Path(path).parts)), Path(), 0
+    while steps:
+        step = steps.pop()
+        if step.startswith("/") or (step == ".." and not reached.parts):
+            return "leads out of the folder"
+        reached = reached.parent if step == ".." else reached / step
+        place = folder / reached
+        if followed > LINKS_MAX or not os.path.lexists(place):
+            return "has no target in the folder"
+        is_link = place.is_symlink()
+        is_skipped = skipped.matches_all if not is_link and place.is_dir() else skipped.matches
+        if reached.parts and is_skipped(os.fsencode(reached)):
+            return "leads to an excluded path"
+        if is_link:
+            steps += reversed(place.readlink().parts)
+            reached, followed = reached.parent, followed + 1
+    return ""

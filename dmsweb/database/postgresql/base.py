@@ -9,7 +9,7 @@ import psycopg
 from django.db.backends.postgresql import base
 
 from dmsweb.database.address import DatabaseServer, format_libpq_servers, parse_libpq_servers
-from node.hosts.rules import lease
+from node.hosts import rules
 
 
 class DatabaseWrapper(base.DatabaseWrapper):
@@ -34,7 +34,7 @@ class DatabaseWrapper(base.DatabaseWrapper):
         DatabaseWrapper._last_server = DatabaseServer(
             self.connection.info.host, str(self.connection.info.port)
         )
-        if term := lease.get_own_leader_term():
+        if term := rules.get_own_leader_term():
             self._require_current_term(term)
 
     def _require_current_term(self, term: int) -> None:
@@ -44,8 +44,8 @@ class DatabaseWrapper(base.DatabaseWrapper):
         check here is ended there.
         """
         try:
-            self.connection.execute(lease.MARK_SESSION, [term])
-            if self.connection.execute(lease.IS_TERM, [term]).fetchone() is None:
+            self.connection.execute(rules.MARK_SESSION, [term])
+            if self.connection.execute(rules.IS_TERM, [term]).fetchone() is None:
                 raise psycopg.OperationalError("another host leads the site now")
         except psycopg.Error:
             self.connection.close()

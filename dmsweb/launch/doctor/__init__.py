@@ -5,17 +5,7 @@ network beyond this machine.
 """
 
 from dmsweb.home import Home
-from dmsweb.launch.doctor import (
-    containers,
-    gpu,
-    host,
-    identity,
-    machines,
-    network,
-    programs,
-    sandbox,
-    upgrade,
-)
+from dmsweb.launch.doctor import containers, gpu, host, identity, machines, network, sandbox, upgrade
 from dmsweb.launch.doctor.check import CheckResult, Diagnostic, run_checks
 
 
@@ -34,7 +24,7 @@ def run_machine_checks(home: Home) -> list[CheckResult]:
         "limits": containers.check_limits,
         "networks": containers.check_networks,
         "engine": containers.check_engine_features,
-        "network_programs": programs.check_network_programs,
+        "network_programs": network.check_network_programs,
         "user_namespaces": sandbox.check_user_namespaces,
         "sandbox": sandbox.check_sandbox,
         "vm": machines.check_emulator,

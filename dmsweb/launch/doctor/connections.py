@@ -1,4 +1,4 @@
-"""Checks of the iroh endpoint, and of the connection to each pooled site."""
+"""Checks of the iroh endpoint, of the connection to each pooled site, and of a site with several hosts."""
 
 from capabilities.rules.product import DMS
 from dmsweb.client import answers
@@ -55,3 +55,14 @@ def _check_site(site: answers.CheckedSite) -> CheckResult:
     if site.get("Incoming"):
         return CheckResult(name, True, f"reachable in both directions ({route})")
     return CheckResult(name, True, f"reachable from here ({route}); the other direction could not be tested")
+
+
+def check_host_redundancy(response: answers.HostsResponse) -> list[CheckResult]:
+    """Return who leads, and for each host whether the site would outlive it."""
+    checks = [CheckResult("leader", True, host["Name"]) for host in response["Hosts"] if host["Leads"]]
+    for host in response["Hosts"]:
+        name, risks = f"host {host['Name']}", host["Risks"]
+        cost = f"if {host['Name']} is lost, the site stops or loses data"
+        checks += [CheckResult(name, False, risk["Text"], cost, risk["Hint"]) for risk in risks]
+        checks += [] if risks else [CheckResult(name, True, "the site would survive its loss")]
+    return checks

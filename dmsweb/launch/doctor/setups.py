@@ -1,17 +1,24 @@
-"""Recognises setups that need a step by the machine's owner: snap's Docker, a rootless engine and ufw.
+"""Recognises setups that need a step by the machine's owner: snap's Docker, a rootless engine, ufw and WSL2.
 
 Each check returns None on other machines. `root` is the root of the file system.
 """
 
+import configparser
 import os
 import pwd
 import re
+from contextlib import suppress
 from pathlib import Path
 
+from capabilities.rules.text import decode_text_file
+from dmsweb.home import Home
 from dmsweb.launch.doctor.check import CheckResult
 from dmsweb.launch.doctor.containers import read_traits
 
 ROOT = Path("/")
+
+
+NAME = "wsl"
 
 
 def check_snap() -> CheckResult | None:
@@ -72,3 +79,75 @@ def read_text(path: Path) -> str:
         return path.read_text(errors="replace")
     except OSError:
         return ""
+
+
+def check_wsl(home: Home, root: Path = ROOT) -> list[CheckResult]:
+    """Return the results for WSL2, and none on other machines."""
+    # The kernel tells, because these checks also apply without the GPU device that `is_wsl` looks for.
+    if "microsoft-standard" not in read_text(root / "proc/sys/kernel/osrelease"):
+        return []
+    results = [_check_home_and_systemd(home, root), _check_idle_timeout(root), _check_linux_driver(root)]
+    return [result for result in results if result is not None]
+
+
+def _check_home_and_systemd(home: Home, root: Path) -> CheckResult:
+    if re.match(r"/mnt/[a-z]/", str(home.root.resolve())):
+        return CheckResult(
+            NAME,
+            False,
+            f"WSL2, and {home.root} is on a drive of Windows",
+            "volumes are slow and lose their owners and modes, and sockets may fail",
+            "set DMS_HOME to a folder of Linux, such as ~/.dms",
+        )
+    if not has_systemd(root):
+        return CheckResult(
+            NAME,
+            False,
+            "WSL2 without systemd",
+            "neither Docker Engine nor the site can run as a service",
+            "set systemd=true under [boot] in /etc/wsl.conf, then run in Windows: wsl --shutdown",
+        )
+    return CheckResult(
+        NAME,
+        True,
+        'WSL2; sleep and the start at logon cannot be checked: see "Lend your PC" in the manual',
+    )
+
+
+def _check_idle_timeout(root: Path) -> CheckResult | None:
+    """Check that Linux outlives its last terminal. Return None if the profiles of Windows are not mounted."""
+    profiles = root / "mnt/c/Users"
+    if not profiles.is_dir():
+        return None
+    # Windows lets Linux read only the profile of the user who started it.
+    if any(_disables_idle_timeout(profile / ".wslconfig") for profile in profiles.iterdir()):
+        return CheckResult("wsl_idle", True, "Linux keeps running without a terminal")
+    return CheckResult(
+        "wsl_idle",
+        False,
+        "WSL stops Linux soon after its last terminal closes",
+        "the site and all work stop with it",
+        r"set instanceIdleTimeout=-1 under [general] in %UserProfile%\.wslconfig, then run in Windows: wsl --shutdown",
+    )
+
+
+def _disables_idle_timeout(wslconfig: Path) -> bool:
+    settings = configparser.ConfigParser(strict=False, interpolation=None, inline_comment_prefixes=("#",))
+    with suppress(OSError, ValueError, configparser.Error):
+        settings.read_string(decode_text_file(wslconfig.read_bytes(), errors="replace"))
+        return settings.getint("general", "instanceIdleTimeout", fallback=0) < 0
+    return False
+
+
+def _check_linux_driver(root: Path) -> CheckResult | None:
+    """Recognise NVIDIA's driver for Linux, whose libraries can hide those that Windows provides."""
+    library = next(root.glob("usr/lib/*-linux-gnu/libnvidia-ml.so.*"), None)
+    if library is None:
+        return None
+    return CheckResult(
+        "wsl_driver",
+        False,
+        "an NVIDIA driver for Linux is installed, but WSL2 works only with that of Windows",
+        "programs that load it find no GPU",
+        f"remove the package that this command names: dpkg --search /{library.relative_to(root)}",
+    )

@@ -18,7 +18,7 @@ from dmsweb.launch.broker import read_broker_listen_address
 from dmsweb.launch.hosts.membership import Membership
 from dmsweb.launch.listen import build_local_site_url
 from dmsweb.launch.processes.child import ProcessRecipe, SupervisedProcess
-from node.hosts.rules.lease import read_boot_clock_s
+from node.hosts.rules import read_boot_clock_s
 
 SOCKET_VARIABLE: Final = "DMS_ELECTOR_FD"
 WILDCARDS: Final = ("0.0.0.0", "::")

@@ -3,7 +3,7 @@
 It sends an `ElectionOutcome` after each look. It may hang on a silent database for as long as it likes, because the
 supervisor watches the deadline. SIGTERM tells it that the leader's processes have ended, and it then releases the
 lease.
-`node.hosts.rules.lease` has the rules.
+`node.hosts.rules` has the rules.
 """
 
 import argparse
@@ -22,7 +22,7 @@ from capabilities.config.numbers import NUMBERS
 from dmsweb.database.address import DatabaseAddress
 from dmsweb.env import env_text
 from dmsweb.launch.hosts.election import SOCKET_VARIABLE, ElectionOutcome
-from node.hosts.rules.lease import LOCK_CLASS, LeaderCandidate, LeaderLease, read_boot_clock_s
+from node.hosts.rules import LOCK_CLASS, LeaderCandidate, LeaderLease, read_boot_clock_s
 
 logger = logging.getLogger(__name__)
 READ = "SELECT term, counter, holder, successor, released, url, broker FROM node_leadership"

@@ -19,7 +19,14 @@ from deployments.ensemble.model import AllocationType
 from deployments.models import RELATED_DEFERRED_FIELDS, Allocation, Part
 from deployments.models.allocation import PAUSED_INSTANCE, RESTARTING, STANDING
 from deployments.rules.states import ALLOCATION_TERMINAL, AllocationStatus
-from dmsweb.pages.admin.columns import (
+from dmsweb.pages.admin.base import (
+    ChoiceFilter,
+    DeploymentFilter,
+    DetailedAdmin,
+    NodeFilter,
+    OwnerFilter,
+    RelatedTable,
+    build_related_table,
     format_allocation_name,
     format_allocation_title,
     render_deployment_link,
@@ -29,8 +36,6 @@ from dmsweb.pages.admin.columns import (
     render_row_link,
     render_with_note,
 )
-from dmsweb.pages.admin.detail import DetailedAdmin, RelatedTable, build_related_table
-from dmsweb.pages.admin.filters import ChoiceFilter, DeploymentFilter, NodeFilter, OwnerFilter
 from dmsweb.pages.templatetags.dms import amount, badge, time_ago
 from dmsweb.pages.templatetags.panel import NOTHING
 from node.admin import invoke_and_report

@@ -14,9 +14,14 @@ from django.utils import timezone
 
 from capabilities.rules.units import GIB
 from deployments.rules.states import ALLOCATION_TERMINAL
-from dmsweb.pages.admin.columns import render_links, render_with_note
-from dmsweb.pages.admin.detail import DetailedAdmin, RelatedTable, build_related_table
-from dmsweb.pages.admin.filters import ChoiceFilter
+from dmsweb.pages.admin.base import (
+    ChoiceFilter,
+    DetailedAdmin,
+    RelatedTable,
+    build_related_table,
+    render_links,
+    render_with_note,
+)
 from dmsweb.pages.templatetags.dms import amount, badge, time_ago
 from dmsweb.pages.templatetags.panel import NOTHING
 from node.admin import NodeAdmin, invoke_and_report

@@ -11,7 +11,14 @@ from django.http import HttpRequest, HttpResponse
 from capabilities.models import Identity
 from capabilities.paging import prefix_related_fields
 from deployments.models import Allocation
-from dmsweb.pages.admin.columns import (
+from dmsweb.pages.admin.base import (
+    ChoiceFilter,
+    DeploymentFilter,
+    DetailedAdmin,
+    NodeFilter,
+    OwnerFilter,
+    RelatedTable,
+    build_related_table,
     format_allocation_name,
     format_allocation_title,
     render_deployment_link,
@@ -20,8 +27,6 @@ from dmsweb.pages.admin.columns import (
     render_row_link,
     render_with_note,
 )
-from dmsweb.pages.admin.detail import DetailedAdmin, RelatedTable, build_related_table
-from dmsweb.pages.admin.filters import ChoiceFilter, DeploymentFilter, NodeFilter, OwnerFilter
 from dmsweb.pages.templatetags.dms import badge, time_ago
 from dmsweb.pages.templatetags.panel import NOTHING
 from node.models import DOCUMENTS as NODE_DOCUMENTS

@@ -22,15 +22,18 @@ from capabilities.token.rules.token_format import split_token_key
 from capabilities.token.rules.tokens import Token as SignedToken
 from capabilities.token.selectors import TokenState, compute_token_state
 from capabilities.token.services import list_expiring_grants
-from dmsweb.pages.admin.columns import (
+from dmsweb.pages.admin.base import (
+    ChoiceFilter,
+    DetailedAdmin,
+    RelatedFilter,
+    RelatedTable,
+    build_related_table,
     format_identity_name,
     render_identity_link,
     render_link,
     render_row_link,
     render_with_note,
 )
-from dmsweb.pages.admin.detail import DetailedAdmin, RelatedTable, build_related_table
-from dmsweb.pages.admin.filters import ChoiceFilter, RelatedFilter
 from dmsweb.pages.caps import GRANT, capabilities, capabilities_do
 from dmsweb.pages.templatetags.dms import badge, short_id, short_ids, time_ago
 from dmsweb.pages.templatetags.panel import NOTHING

@@ -31,6 +31,7 @@ from node.machines.rules.instances import to_public_allocation_id
 from node.machines.rules.quantities import format_byte_size
 from node.models import Node
 from node.pages.panel import reverse_page_url
+from node.pages.rules.charts import Meter
 from node.pages.rules.formats import (
     format_core_number,
     format_gib,
@@ -38,7 +39,6 @@ from node.pages.rules.formats import (
     format_time_span,
     shorten_id,
 )
-from node.pages.rules.meters import Meter
 from node.pages.rules.states import ACTIONS, STATES, get_state_display, get_state_label
 from node.profile.rules.money import HourlyTotal, parse_money_or_none
 

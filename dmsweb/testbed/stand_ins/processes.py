@@ -12,7 +12,7 @@ import psutil
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from dmsweb.testbed.rules.plan import (
+from dmsweb.testbed.rules import (
     INTERNET,
     IROH_RELAY_PORT,
     LAN_ROUTER,

@@ -12,8 +12,7 @@ from typing import Final, TypedDict, cast
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Oversize, OversizeScope, Reason, Refusal
-from node.machines.rules.gpu_choice import GpuSupply
-from node.machines.rules.gpu_shortage import explain_gpu_shortage
+from node.machines.rules.gpu_choice import GpuSupply, explain_gpu_shortage
 from node.machines.rules.gpu_state import GpuState
 from node.machines.rules.gpus import sum_unified_vram_bytes
 from node.machines.rules.quantities import format_byte_size

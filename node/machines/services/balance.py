@@ -20,10 +20,11 @@ from node.machines.rules.ledger import (
     credit_kept_container_bytes,
     credit_own_result_bytes,
 )
-from node.machines.rules.lending import CapacityLender, CapacityShare
 from node.machines.rules.resources import Gpu, Resources
 from node.machines.rules.succession import (
     ANYBODY,
+    CapacityLender,
+    CapacityShare,
     Claimant,
     LedgerAccount,
     LedgerEntry,
@@ -31,13 +32,16 @@ from node.machines.rules.succession import (
     compute_headroom_after_stop,
     compute_resource_excess,
 )
-from node.machines.services.guest_outputs import OUTPUT_BYTES, sum_guest_output_bytes
+from node.machines.services.disk_usage import (
+    OUTPUT_BYTES,
+    list_counted_kept_containers,
+    sum_guest_output_bytes,
+    sum_kept_container_bytes,
+)
 from node.machines.services.hardware import usage_of
-from node.machines.services.kept_containers import list_counted_kept_containers, sum_kept_container_bytes
 from node.models import GuestOutput, Node, Onboarding, Reservation, Volume
 from node.selectors import read_row_resources
-from node.volumes.caches import list_caches
-from node.volumes.services import sum_charges_by_allocation
+from node.volumes.services import list_caches, sum_charges_by_allocation
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,7 @@ from node.machines.services.ledger import lock_ledger
 from node.machines.signals import capacity_freed
 from node.models import Node, Onboarding, Reservation
 from node.pages.live import publish_live_update
-from node.statements.presence import DrainEnded, DrainFinished, DrainStarted
+from node.statements import DrainEnded, DrainFinished, DrainStarted
 
 
 def mark_node_draining(

@@ -16,10 +16,10 @@ from node.machines.services.hardware import record_node_event
 from node.machines.services.ledger import find_onboarding, lock_ledger
 from node.machines.signals import capacity_freed
 from node.models import Node, Onboarding
-from node.notices.rules.kinds import Kind
+from node.notices.rules import Kind
 from node.notices.services import mark_cause_resolved, notify_operators
 from node.selectors import read_row_resources
-from node.statements.resources import GpuFaulty
+from node.statements import GpuFaulty
 
 REASON_MAX = 300
 

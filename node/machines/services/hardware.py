@@ -17,7 +17,7 @@ from node.notices.alarms import notify_if_disk_full
 from node.outside import OUTSIDE, HardwareProbe
 from node.pages.live import publish_live_update
 from node.selectors import find_latest_usage_sample
-from node.statements.resources import HardwareChanged
+from node.statements import HardwareChanged
 from node.workers.rules import is_local_node
 
 # The kind of the event that a node's worker writes when it has started.

@@ -25,15 +25,14 @@ from node.machines.rules.onboarding import (
     validate_onboarding_offer,
 )
 from node.machines.rules.resources import Resources, add_resources
+from node.machines.services.disk_usage import remove_kept_containers
 from node.machines.services.gpus import clear_gpu_fault
-from node.machines.services.grants import IMAGES
 from node.machines.services.hardware import load_hardware_facts, record_node_event, require_machine_usage
-from node.machines.services.kept_containers import remove_kept_containers
-from node.machines.services.ledger import delete_expired_reservations, ledger, lock_ledger
+from node.machines.services.ledger import IMAGES, delete_expired_reservations, ledger, lock_ledger
 from node.machines.signals import capacity_freed
 from node.models import Node, Onboarding, Reservation
 from node.selectors import read_row_resources
-from node.statements.resources import FaultyGpuWithdrawn, OfferWithdrawn, ResourcesOffered
+from node.statements import FaultyGpuWithdrawn, OfferWithdrawn, ResourcesOffered
 from node.wake import enqueue_on_commit, format_node_queue
 from node.workers.rules import is_local_node
 

@@ -1,4 +1,4 @@
-"""Behaviors of inviting and joining sites, and of ending an agreement."""
+"""Behaviors that invite and join sites, check the connections to them, and end an agreement."""
 
 from collections.abc import Iterable
 from datetime import timedelta
@@ -18,14 +18,16 @@ from node.models import Invitation, Onboarding, Peer
 from node.peers.rules import invitations
 from node.peers.rules.addresses import RecordDocument, describe_clock_offset
 from node.peers.rules.endpoint import ConnectionMode
-from node.peers.rules.invitation_warnings import list_link_warnings
 from node.peers.rules.invitations import InvitationLink
+from node.peers.rules.reachability import list_link_warnings
+from node.peers.selectors.agreements import find_foreign_inviter, list_fellow_members
 from node.peers.selectors.machines import find_site
-from node.peers.selectors.pools import find_foreign_inviter, list_fellow_members
+from node.peers.services import connections
 from node.peers.services import invitations as joining
+from node.peers.services.connections import check_connections
 from node.peers.services.endings import ENDED, accept_agreement_end
+from node.peers.services.endpoint import load_endpoint_settings, read_endpoint_status
 from node.peers.services.peers import issue_own_address_record
-from node.peers.services.reachability import check_connections
 from node.selectors import invitations_visible_to, peers_visible_to
 from node.site.selectors import load_site_settings
 
@@ -331,3 +333,88 @@ def receive_agreement_end(call: Call, request: Empty) -> Empty:
     """Say that the sending site has ended its agreement with this one."""
     accept_agreement_end(call.invoker.did)
     return Empty()
+
+
+class CallbackResponse(Message):
+    """The outcome of a callback."""
+
+    reached: bool = Field(
+        alias="Reached", description="Whether the answering site has reached the asking one."
+    )
+
+
+class CheckedEndpoint(Message):
+    """This site's iroh endpoint."""
+
+    mode: str = Field(alias="Mode", description="anywhere, direct or off; empty if nobody has chosen yet.")
+    state: str = Field(alias="State", description="off, starting, up or down.")
+    detail: str = Field(alias="Detail", description="Why the endpoint is down.")
+    relay: str = Field(alias="Relay", description="The URL of the endpoint's relay; empty without one.")
+    addresses: list[str] = Field(alias="Addresses", description="The UDP addresses of the endpoint.")
+
+
+class CheckedSite(Message):
+    """The connection to a pooled site."""
+
+    did: str = Field(alias="DID")
+    name: str = Field(alias="Name")
+    outgoing: bool = Field(alias="Outgoing", description="Whether this site reaches the other one.")
+    incoming: bool | None = Field(
+        None, alias="Incoming", description="Whether the other site reaches this one; missing if not known."
+    )
+    via: str = Field(alias="Via", description="The transport to the other site: https, iroh or libp2p.")
+    relayed: bool | None = Field(
+        None,
+        alias="Relayed",
+        description="Whether the iroh connection uses a relay; missing for other transports.",
+    )
+    rtt_ms: float | None = Field(None, alias="RTT", description="Milliseconds.")
+    problem: str = Field("", alias="Problem", description="The fault of the connection; empty without one.")
+    effect: str = Field("", alias="Effect", description="The work that fails because of the problem.")
+    hint: str = Field("", alias="Hint", description="How to fix the problem.")
+
+
+class ConnectionsCheckResponse(Message):
+    """The state of the endpoint, and the connection to each pooled site."""
+
+    endpoint: CheckedEndpoint = Field(alias="Endpoint")
+    sites: list[CheckedSite] = Field(alias="Sites")
+
+
+@behavior(connections.CALLBACK, request=Empty, response=CallbackResponse)
+def callback(call: Call, request: Empty) -> CallbackResponse:
+    """Call the sending site at its known addresses, and return whether it was reached."""
+    return CallbackResponse(reached=connections.call_back(call.invoker.did))
+
+
+@behavior("/dms/node/peers/check", request=Empty, response=ConnectionsCheckResponse)
+def peers_check(call: Call, request: Empty) -> ConnectionsCheckResponse:
+    """Check the connection to each pooled site in both directions, and show the state of the iroh endpoint."""
+    checks = connections.check_connections(connections.list_pooled_peers())
+    status = read_endpoint_status()
+    sites = []
+    for check in checks:
+        peer, problem = check.peer, check.problem
+        connection = status.connections.get(peer.endpoint_key) if peer.way == "iroh" else None
+        sites.append(
+            CheckedSite(
+                did=peer.did,
+                name=str(peer),
+                outgoing=check.outgoing,
+                incoming=check.incoming,
+                via=peer.way,
+                relayed=not connection.is_direct if connection else None,
+                rtt_ms=connection.rtt_ms if connection else peer.rtt_ms,
+                problem=problem.detail if problem else "",
+                effect=problem.effect if problem else "",
+                hint=problem.hint if problem else "",
+            )
+        )
+    endpoint = CheckedEndpoint(
+        mode=load_endpoint_settings().mode,
+        state=status.state,
+        detail=status.detail,
+        relay=status.address.relay_url if status.address else "",
+        addresses=list(status.address.direct_addresses) if status.address else [],
+    )
+    return ConnectionsCheckResponse(endpoint=endpoint, sites=sites)

@@ -21,8 +21,8 @@ from node.peers.rules.addresses import RecordDocument
 from node.peers.rules.delivery import Unreachable
 from node.peers.rules.endpoint import ConnectionStatus
 from node.peers.rules.host_view import ConnectedPeer, DhtRow, HostState, ScoreRow
+from node.peers.selectors.agreements import describe_indirect_access
 from node.peers.selectors.live_status import find_peer_connection
-from node.peers.selectors.pools import describe_indirect_access
 from node.peers.services import broadcasts, connections, hello, sending
 from node.peers.services import host as network_view
 from node.peers.services.broadcasts import BroadcastReply

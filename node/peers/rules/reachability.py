@@ -1,4 +1,4 @@
-"""Explains why two sites cannot reach each other, and what their owners can do."""
+"""Explains why two sites cannot reach each other, or who cannot use an invitation, and what would help."""
 
 from dataclasses import dataclass
 from typing import Final
@@ -6,9 +6,14 @@ from typing import Final
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from node.peers.rules.delivery import Unreachable
-from node.peers.rules.endpoint import ConnectionMode, is_loopback_address
-from node.peers.rules.invitations import InvitationLink
-from node.site.rules import CONNECT_COMMAND, LISTEN_HINT, find_loopback_only_host
+from node.peers.rules.endpoint import ConnectionMode, EndpointAddress, is_loopback_address
+from node.peers.rules.invitations import POOL, InvitationLink
+from node.site.rules import (
+    CONNECT_COMMAND,
+    LISTEN_HINT,
+    find_loopback_only_host,
+    list_site_invitation_warnings,
+)
 
 _LISTEN_ELSEWHERE: Final = f"`DMS_TLS=self {DMS} up --bind ADDRESS`"
 
@@ -114,3 +119,27 @@ def explain_join_failure(link: InvitationLink, own_mode: ConnectionMode, cause: 
     else:
         hint = f"make sure that {name} is running. If it is behind a router or a firewall, {new_link}"
     return Refusal(cause.code, detail, status=cause.status, hint=hint, **cause.members)
+
+
+def list_link_warnings(link: InvitationLink, mode: ConnectionMode, *, may_consent: bool) -> list[str]:
+    """Return the warnings about a new link. `may_consent`: the inviter can change the mode."""
+    if link.endpoint is not None:
+        return _list_endpoint_warnings(link.endpoint, mode)
+    warnings = list_site_invitation_warnings(link.addresses)
+    if not warnings and POOL in link.offers and mode is ConnectionMode.NOT_ASKED:
+        warnings.append(
+            f"to pool with a site behind a home router, run `{CONNECT_COMMAND}`, and invite again"
+        )
+    if warnings and not may_consent:
+        warnings.append("only an administrator of this site can change how sites connect, so ask one")
+    return warnings
+
+
+def _list_endpoint_warnings(endpoint: EndpointAddress, mode: ConnectionMode) -> list[str]:
+    warnings = []
+    if mode is ConnectionMode.ANYWHERE and not endpoint.relay_url:
+        warnings.append(
+            "this site has reached no relay, so the link may work only within its network. "
+            "Check the internet connection, and invite again"
+        )
+    return warnings

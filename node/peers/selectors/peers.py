@@ -10,9 +10,12 @@ from django.db.models import Count, F, Q, QuerySet
 from capabilities.models import Identity
 from node.models import Outgoing, Peer
 from node.peers.rules.addresses import describe_clock_offset
-from node.peers.selectors.agreements import list_third_party_access, load_peer_agreements
+from node.peers.selectors.agreements import (
+    describe_indirect_access,
+    list_third_party_access,
+    load_peer_agreements,
+)
 from node.peers.selectors.live_status import PeerNetworkSnapshot, take_network_snapshot
-from node.peers.selectors.pools import describe_indirect_access
 from node.selectors import outgoing_visible_to, peers_visible_to
 
 ROWS = 50

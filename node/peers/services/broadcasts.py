@@ -22,7 +22,6 @@ from node.outside import OUTSIDE
 from node.p2p.admission import REVOCATION, TOPICS
 from node.peers.rules.delivery import RefusedThere, Unreachable
 from node.peers.services.host import fetch_connected_peers, is_p2p_host_up
-from node.peers.services.parallel import run_concurrently
 from node.peers.services.peers import record_peer_seen
 from node.peers.services.sending import (
     Destination,
@@ -31,6 +30,7 @@ from node.peers.services.sending import (
     extract_verified_reply,
     recording_failure,
     require_not_refused,
+    run_concurrently,
     send_with_retries,
 )
 

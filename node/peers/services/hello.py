@@ -32,7 +32,7 @@ from node.peers.exclusions import is_agreement_end
 from node.peers.rules.addresses import AddressRecord, RecordDocument, estimate_clock_offset_ns
 from node.peers.rules.delivery import RefusedThere, Unreachable
 from node.peers.rules.endpoint import EndpointAddress
-from node.peers.selectors.pools import list_private_partners
+from node.peers.selectors.agreements import list_private_partners
 from node.peers.services import outgoing, pools, sending
 from node.peers.services.endpoint import read_own_endpoint_address, store_peer_endpoint
 from node.peers.services.peers import (
@@ -45,7 +45,7 @@ from node.peers.services.peers import (
     upsert_peer,
 )
 from node.peers.services.sending import Destination, PeerResponse, build_peer_destination, invoke_peer
-from node.statements.sites import SiteClockDiffers
+from node.statements import SiteClockDiffers
 from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
 logger = logging.getLogger(__name__)

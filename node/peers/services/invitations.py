@@ -19,7 +19,7 @@ from django.db.models.functions import Coalesce
 from django.utils import timezone
 
 from capabilities import services
-from capabilities.anchor.rules.agreements import AnchorScope
+from capabilities.anchor.rules.anchors import AnchorScope
 from capabilities.config.numbers import NUMBERS
 from capabilities.key import custody
 from capabilities.key.rules.did import decode_did_key
@@ -47,7 +47,7 @@ from node.peers.rules.endpoint import is_loopback_address, order_with_endpoint
 from node.peers.rules.invitations import BASE_CAPABILITIES, POOL, TOPICS, InvitationLink
 from node.peers.rules.membership import Membership
 from node.peers.rules.reachability import explain_join_failure
-from node.peers.selectors.pools import find_pool_to_extend
+from node.peers.selectors.agreements import find_pool_to_extend
 from node.peers.services import hello, pools
 from node.peers.services.endings import schedule_end_announcement
 from node.peers.services.endpoint import (
@@ -72,7 +72,7 @@ from node.peers.services.sending import (
     send_with_retries,
 )
 from node.peers.signals import agreement_made
-from node.statements.sites import (
+from node.statements import (
     AgreementEnded,
     InvitationWithdrawn,
     InvitedSiteJoined,

@@ -17,7 +17,7 @@ from capabilities.token.rules.token_format import TokenListDocument
 from capabilities.token.rules.tokens import Token, TokenList
 from node.models import Outgoing, Peer
 from node.peers.rules.delivery import RefusedThere
-from node.peers.selectors.pools import list_private_partners
+from node.peers.selectors.agreements import list_private_partners
 from node.peers.services.sending import build_peer_destination, invoke_peer
 from node.wake import NETWORK_QUEUE, enqueue_on_commit
 

@@ -18,11 +18,11 @@ from capabilities.rules.snapshot import read_once
 from capabilities.rules.statements import PlainText, Statement
 from capabilities.statement_columns import build_event_columns
 from node.actors.registry import Call
-from node.hosts.rules.lease import get_own_leader_term
+from node.hosts.rules import get_own_leader_term
 from node.hosts.selectors import list_host_urls
 from node.machines.services.hardware import record_node_event
 from node.models import Node, Peer, PeerEvent
-from node.notices.rules.kinds import Kind
+from node.notices.rules import Kind
 from node.notices.services import notify_operators
 from node.outside import OUTSIDE
 from node.pages.live import publish_live_update
@@ -37,7 +37,7 @@ from node.peers.services.host import list_own_multiaddrs
 from node.peers.signals import agreement_ended_there
 from node.selectors import get_site_node
 from node.site.selectors import get_site_address
-from node.statements.sites import (
+from node.statements import (
     AgreementEndedThere,
     SiteAddressesChanged,
     SiteBlocked,

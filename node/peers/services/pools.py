@@ -8,7 +8,7 @@ from django.db import transaction
 from django.utils import timezone
 
 from capabilities.anchor.contexts import add_anchors
-from capabilities.anchor.rules.agreements import AnchorScope
+from capabilities.anchor.rules.anchors import AnchorScope
 from capabilities.key import custody
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Anchor
@@ -25,13 +25,12 @@ from node.machines.services.hardware import record_node_event
 from node.models import Peer, PoolMember
 from node.peers.rules.invitations import TOPICS
 from node.peers.rules.membership import MEMBER_CAPABILITIES, Membership
-from node.peers.selectors.agreements import find_agreement_expiry_ns
+from node.peers.selectors.agreements import describe_pool, find_agreement_expiry_ns, load_own_memberships
 from node.peers.selectors.names import derive_peer_identity_name
-from node.peers.selectors.pools import describe_pool, load_own_memberships
 from node.peers.services.endpoint import reload_endpoint
 from node.peers.services.peers import refresh_peer_pages
 from node.selectors import get_site_node
-from node.statements.sites import PoolMemberLeft
+from node.statements import PoolMemberLeft
 
 # Nobody can renew the founder's token, because the pool's key is gone.
 POOL_LIFETIME: Final = timedelta(days=100 * 365)

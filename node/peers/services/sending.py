@@ -1,10 +1,17 @@
-"""Messages to other sites: destination, address, retries, and outcome."""
+"""Messages to other sites, singly or in parallel: destination, address, retries, and outcome.
 
+The work must not touch the database. The caller stores the results, in one thread with one connection, so that no
+thread leaves a connection open.
+"""
+
+import contextvars
 import itertools
 import json
 import random
 import time
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor, as_completed
+from concurrent.futures import TimeoutError as FutureTimeout
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -46,7 +53,6 @@ from node.peers.rules.multiaddr import (
 from node.peers.selectors.machines import find_site
 from node.peers.services.endpoint import is_endpoint_enabled
 from node.peers.services.host import is_p2p_host_up, select_usable_addresses, start_p2p_host
-from node.peers.services.parallel import run_concurrently
 from node.peers.services.peers import (
     TEXT_MAX,
     accept_peer_release,
@@ -62,6 +68,9 @@ MS = 1_000_000
 EXPIRED = ("message_expired", "invalid_message")
 # A smaller difference does not prove that the clocks are wrong, because an expired message was also on its way.
 CLOCK_SURE_MS = 2_000
+
+# Work gets this much longer than its own time limit before it counts as lost.
+GRACE_S = 0.5
 
 
 @dataclass(frozen=True, slots=True)
@@ -467,3 +476,27 @@ def _raise_for_clock_skew(refused: RefusedThere, to: Destination) -> None:
         f"{to.name} refuses the message: its clock is {abs(offset_ms) / 1000:.0f} s {direction} ours",
         offset_ms=offset_ms,
     )
+
+
+def run_concurrently[T](
+    work: Sequence[Callable[[], T]], timeout_s: float
+) -> Iterator[tuple[int, Future[T] | None]]:
+    """Do all of `work` in a bounded number of threads; yield the index and the finished future of each as it ends.
+
+    Work that has not ended in time yields None in place of its future. A caller that stops early does not wait: work
+    that has not begun is cancelled, and the rest ends by itself.
+    """
+    if not work:
+        return
+    pool = ThreadPoolExecutor(min(len(work), NUMBERS.peer_asks_at_once), "asking")
+    try:
+        futures = {pool.submit(contextvars.copy_context().run, call): i for i, call in enumerate(work)}
+        try:
+            for future in as_completed(list(futures), timeout=timeout_s + GRACE_S):
+                yield futures.pop(future), future
+        except FutureTimeout:
+            for future, index in futures.items():
+                # The caller may have been busy with an earlier result: work that has ended meanwhile counts.
+                yield index, future if future.done() else None
+    finally:
+        pool.shutdown(wait=False, cancel_futures=True)

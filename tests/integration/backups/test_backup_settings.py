@@ -9,7 +9,7 @@ from capabilities.models import AuditEntry
 from capabilities.rules.refusal import Refusal
 from node.actors.invocation import invoke
 from node.backups.models import BackupRepository, BackupRun, Snapshot
-from node.backups.rules.location import RepositoryLocation
+from node.backups.rules import RepositoryLocation
 from node.backups.selectors import unseal_repository_location
 from node.backups.services import seal_repository_location
 from tests.support.backups import KEY, set_up_repository

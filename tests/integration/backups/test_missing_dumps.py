@@ -6,9 +6,8 @@ import pytest
 from django.utils import timezone
 
 from deployments.addresses.traffic import record_deployment_uses
-from deployments.backups.dumps import find_missing_dumps
 from deployments.backups.recovery_selectors import find_newest_backup
-from deployments.backups.selectors import list_volumes_to_back_up
+from deployments.backups.selectors import find_missing_dumps, list_volumes_to_back_up
 from deployments.backups.services import report_unsavable_volumes
 from deployments.models import Deployment
 from deployments.quotas.services import set_quota
@@ -16,7 +15,7 @@ from deployments.services.stop import request_deployment_stop
 from deployments.sleep.services import resume_sleep, wake_sleeping_deployment
 from deployments.statements.requests import StopRequested
 from node.backups.models import BackupRepository, Snapshot
-from node.backups.snapshots import expire_snapshots, sync_snapshot_rows
+from node.backups.services import expire_snapshots, sync_snapshot_rows
 from node.models import Node, Volume
 from node.notices.models import Notice
 from tests.support.deployments import factories

@@ -18,7 +18,7 @@ from capabilities.config.numbers import NUMBERS
 from tests.support.engine import connect_to_engine
 from tests.support.services import wait_for
 from workers.docker.engine import Engine
-from workers.docker.hooks import backup_pause, exec_lock
+from workers.docker.hooks import backup_pause
 from workers.docker.hooks.backup_pause import BackupPause, release_orphaned_pauses, was_paused_since
 from workers.executors.base import ExecutorError
 from workers.images import base
@@ -73,7 +73,7 @@ def test_unreleased_pause_times_out_with_an_error(
 def test_created_but_unstarted_exec_does_not_prevent_a_pause(
     container: Container, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(exec_lock, "START_MAX_S", 0.1)
+    monkeypatch.setattr(backup_pause, "START_MAX_S", 0.1)
     container.client.api.exec_create(container.id, ["true"])
     with closing(BackupPause(Engine(), str(container.id), tmp_path, "x-1")):
         assert state(container) == "paused"
@@ -101,7 +101,7 @@ def test_a_pause_ends_when_its_process_is_killed(
 def test_pause_is_refused_while_a_command_is_still_starting(
     container: Container, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(exec_lock, "START_MAX_S", 0.1)
+    monkeypatch.setattr(backup_pause, "START_MAX_S", 0.1)
     container.client.api.exec_create(container.id, ["true"])
     # Docker reports this state for some milliseconds of each start. Here it lasts.
     inspect = APIClient.exec_inspect

@@ -10,8 +10,7 @@ import pytest
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from node.backups.rules.location import RepositoryLocation
-from node.backups.rules.tags import SnapshotTags
+from node.backups.rules import RepositoryLocation, SnapshotTags
 from node.workers import stopping
 from tests.support.require import require
 from tests.support.restic_repository import create_repository

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from node.backups.rules.location import RepositoryLocation
+from node.backups.rules import RepositoryLocation
 from tests.support.backups import KEY, S3_KEYS, run_s3_server, run_sftp_server
 from workers.backups.access import ensure_repository
 

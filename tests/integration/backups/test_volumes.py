@@ -19,7 +19,7 @@ from deployments.quotas.services import set_quota
 from deployments.worker_interfaces import OpenFailedError
 from dmsweb.accounts.services import create_user
 from node.backups.models import Snapshot
-from node.backups.snapshots import sync_snapshot_rows
+from node.backups.services import sync_snapshot_rows
 from node.models import Volume
 from node.notices.models import Notice
 from tests.support import trees
@@ -32,10 +32,14 @@ from tests.support.trees import MIB, describe_folder
 from workers.backups import owners, snapshots
 from workers.backups.access import get_backup_work_path, open_site_repository
 from workers.backups.mirror import Mirror, trim_mirrors
-from workers.backups.mount_view import build_mount_view_command, can_create_mount_view
 from workers.backups.restic import Restic
 from workers.backups.restore import delete_fetched_snapshots, restore_snapshot_to_folder
-from workers.backups.snapshots import back_up_volumes, run_requested_backups
+from workers.backups.snapshots import (
+    back_up_volumes,
+    build_mount_view_command,
+    can_create_mount_view,
+    run_requested_backups,
+)
 from workers.docker.engine import build_unreachable_error
 from workers.exec import terminals
 

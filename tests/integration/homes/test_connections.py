@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from dmsweb.testbed.rules.plan import INTERNET, SEALED_PREFIX
+from dmsweb.testbed.rules import INTERNET, SEALED_PREFIX
 from dmsweb.testbed.shell import build_netns_prefix
 from node.peers.rules.invitations import InvitationLink
 from tests.support.connections import (

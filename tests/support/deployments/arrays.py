@@ -8,8 +8,7 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from deployments.arrays.feeder import advance_array
-from deployments.engine.advance import deployment_advance
-from deployments.engine.freed_resources import handle_freed_resources
+from deployments.engine.advance import deployment_advance, handle_freed_resources
 from deployments.models import Allocation, Array, ArrayTask, Deployment
 from deployments.rules import states
 from node.actors.invocation import invoke

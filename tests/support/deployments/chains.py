@@ -7,8 +7,7 @@ from deployments.chains.selectors import list_due_waiters
 from tests.support.bundles import store_bundle
 from tests.support.deployments import factories
 from tests.support.deployments.scene import make_service
-from workers.results.chained import bundle_results
-from workers.results.updated_upload import apply_results_to_upload
+from workers.results.chained import apply_results_to_upload, bundle_results
 from workers.uploads.store import BundleStore
 
 PREPARE = factories.make_ensemble({"job": make_service(more={"results": ["/out"]}) | {"type": "task"}})

@@ -19,8 +19,8 @@ from deployments.remote.messages import (
     PartRequest,
     WantedInstance,
 )
-from deployments.remote.rules.reports import RemoteInstanceReport
-from deployments.remote.services.received_requests import respond_to_bid_request
+from deployments.remote.rules import RemoteInstanceReport
+from deployments.remote.services.bids import respond_to_bid_request
 from deployments.remote.services.reports import respond_with_job_report
 from deployments.rules.states import Desired
 from deployments.rules.versions import extract_allocations

@@ -17,11 +17,11 @@ from capabilities.rules.refusal import Refusal
 from capabilities.selectors import CONTEXT
 from deployments.bids.rules.signed import BidTerms, sign_bid, sign_refusal
 from deployments.bids.services import rounds
-from deployments.engine import sweeps
+from deployments.engine import advance
 from deployments.engine.advance import deployment_advance
 from deployments.models import AcceptedSite, BidRequest, Deployment, Part
 from deployments.remote.messages import JobState
-from deployments.remote.services.provider_messages import receive_job_report
+from deployments.remote.services.received_reports import receive_job_report
 from deployments.rules import states
 from node.actors.rules.envelope import Envelope
 from node.models import Node, Onboarding, Peer
@@ -268,7 +268,7 @@ def make_messages_due(deployment: Deployment) -> None:
 def simulate_silence(since: timedelta) -> list[str]:
     """Let the sites not have been heard of for so long, and sweep. Return the deployments that the sweep found."""
     Part.objects.update(heard_at=timezone.now() - since)
-    found = sweeps.list_silent_site_deployments(timezone.now())
+    found = advance.list_silent_site_deployments(timezone.now())
     for key in found:
         deployment_advance(key)
     return found

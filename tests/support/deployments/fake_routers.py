@@ -9,7 +9,7 @@ from typing import Any
 
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment, Router
-from deployments.networks.rules.shares import list_share_addresses
+from deployments.networks.rules.segments import list_share_addresses
 from deployments.networks.rules.wire import Endpoint, Holding, Link, Name, NetworkPlan, Report, Way
 from deployments.networks.services import record_router_report
 from node.models import Node

@@ -8,7 +8,7 @@ from django.utils import timezone
 from capabilities.models import Identity
 from deployments.bids.rules.request import RequestedEnsemble
 from deployments.models import Bid, Deployment
-from deployments.remote.services.received_requests import respond_to_bid_request
+from deployments.remote.services.bids import respond_to_bid_request
 from node.models import Peer
 from tests.support.deployments import factories
 from tests.support.deployments.fake_orchestrator import allocate, commit

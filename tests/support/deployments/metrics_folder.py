@@ -4,7 +4,7 @@ import os
 from pathlib import Path
 
 from capabilities.rules.refusal import Refusal
-from deployments.metrics.rules.facts import JobMetrics
+from deployments.metrics.rules.summary import JobMetrics
 from deployments.metrics.services import load_job_metrics
 from deployments.models import Allocation
 from deployments.results.listing import PathInfo, ResultsListing, list_result_files

@@ -2,8 +2,7 @@
 
 from django.utils import timezone
 
-from deployments.engine.advance import deployment_advance
-from deployments.engine.sweeps import list_expired_jobs
+from deployments.engine.advance import deployment_advance, list_expired_jobs
 from deployments.models import Deployment
 from node.peers.rules.delivery import Unreachable
 from tests.support.deployments.fake_provider import make_messages_due

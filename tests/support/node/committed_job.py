@@ -7,7 +7,7 @@ from django.utils import timezone
 
 from capabilities.services import ensure_peer_identity
 from deployments.bids.rules.request import RequestedEnsemble
-from deployments.remote.services.received_requests import respond_to_bid_request
+from deployments.remote.services.bids import respond_to_bid_request
 from node.models import Node, Onboarding, Peer
 from node.outside import OUTSIDE
 from node.peers.services.peers import upsert_peer

@@ -8,8 +8,8 @@ from django.utils import timezone
 
 from node.actors.invocation import invoke
 from node.models import Delivery
-from node.notices.deliveries import deliver_next_notice, list_due_channel_ids, route_new_notices
-from node.notices.rules.kinds import Kind
+from node.notices.channels import deliver_next_notice, list_due_channel_ids, route_new_notices
+from node.notices.rules import Kind
 from node.notices.services import notify_person
 from tests.support.web.people import People
 from workers.notices.senders import send_to_channel

@@ -25,7 +25,7 @@ from workers.p2p.loop import main
 from workers.p2p.loop.dht import RoutingOnlyDht
 from workers.p2p.loop.outside import SiteResponse, WantedPeer
 from workers.p2p.port import choose_p2p_port
-from workers.p2p.rules.settings import HostSettings, list_announced_addresses
+from workers.p2p.rules import HostSettings, list_announced_addresses
 
 START_S = 20.0
 

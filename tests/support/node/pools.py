@@ -8,7 +8,7 @@ from capabilities.token.rules.tokens import Token
 from node.actors import invocation
 from node.actors.rules.handle import Handle
 from node.gossip.messages import GOSSIP, GossipRequest
-from node.gossip.rules.records import SignedRecord, SiteRecord
+from node.gossip.rules import SignedRecord, SiteRecord
 from node.peers.rules.invitations import TOPICS
 from node.peers.rules.membership import MEMBER_CAPABILITIES, Membership
 from tests.support.node.fake_site import FakeSite

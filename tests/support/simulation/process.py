@@ -33,7 +33,7 @@ from tests.support.simulation.database import Database
 from tests.support.simulation.scheduler import Process, Scheduler
 from workers.executors import registry
 from workers.executors.base import Executor
-from workers.runner import free_disk, full_disk, start_actions, sync
+from workers.runner import disk_limits, start_actions, stop_actions, sync
 from workers.runner.health.runner import HEALTH_WAKEUP
 from workers.runtime.fencing import FENCE, Fence
 from workers.runtime.pool import POOL, LanePool
@@ -141,8 +141,8 @@ def _list_memory() -> list[Variable]:
         (claims, "_own", {}),
         (cleanup, "_due", 0.0),
         (exclusions, "_blocked_cache", []),
-        (free_disk, "_postponed_nodes", set()),
-        (full_disk, "_next_try_at", {}),
+        (disk_limits, "_postponed_nodes", set()),
+        (stop_actions, "_next_try_at", {}),
         (hello, "_synced_dids", set()),
         (monitor, "GPU_WATCH", type(monitor.GPU_WATCH)()),
         (node_selectors, "_IDS", {}),

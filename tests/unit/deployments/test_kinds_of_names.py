@@ -9,9 +9,9 @@ from django.utils import timezone
 from capabilities.rules.refusal import Refusal
 from deployments.arrays.selectors import get_array
 from deployments.backups.selectors import list_snapshots_by_name
-from deployments.chains.predecessors import get_predecessor
+from deployments.chains.selectors import get_predecessor
 from deployments.containers.selectors import get_running_container
-from deployments.costs.services.sites import require_known_site
+from deployments.costs.selectors import require_known_site
 from deployments.datasets.selectors import get_mountable_dataset
 from deployments.images.services import find_disk_image
 from deployments.models import Array

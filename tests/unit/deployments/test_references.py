@@ -11,7 +11,7 @@ from django.utils import timezone
 from capabilities.models import Organisation, Team, TeamMembership
 from capabilities.rules.refusal import Refusal
 from deployments.arrays.feeder import advance_array
-from deployments.arrays.pages.rerun import build_rerun_request
+from deployments.arrays.pages.views import build_rerun_request
 from deployments.models import Allocation, Array, Deployment, Schedule, ScheduleRun, Secret, Version, Wait
 from deployments.rules.references import NameOwners
 from deployments.secrets.issued_values import issue_instance_secrets

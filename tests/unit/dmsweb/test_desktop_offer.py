@@ -8,7 +8,7 @@ import pytest
 from deployments.lending.views import build_lending_banner
 from dmsweb import home
 from dmsweb.cli.machines import machine as machine_commands
-from node.firewall.rules.egress import FirewallVerification
+from node.firewall.rules.policy import FirewallVerification
 from node.firewall.services import record_firewall_verification
 from node.machines.forms import OnboardForm
 from node.machines.rules.desktop import AUTOSTART_NOTE, WSL_GAME_NOTE

@@ -6,8 +6,8 @@ from deployments.app_templates.rules import extract_template_values, render_temp
 from deployments.bids.rules.signed import BidTerms, GpuKind
 from deployments.models import Deployment
 from deployments.pages.form import rules
-from deployments.pages.form.cards import list_card_tiles
 from deployments.pages.form.draft import load_site_templates, start_draft
+from deployments.pages.form.summary import list_card_tiles
 from deployments.placement.choice import PricedBid
 from node.machines.forms import OnboardForm
 from node.models import Node

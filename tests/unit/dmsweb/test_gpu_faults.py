@@ -14,7 +14,7 @@ from deployments.statements.requests import StopRequested
 from node.machines.services.gpus import clear_gpu_fault, record_gpu_fault
 from node.machines.services.hardware import require_machine_usage
 from node.notices.models import Notice
-from node.statements.resources import GpuRecovered
+from node.statements import GpuRecovered
 from tests.support.deployments import factories
 from tests.support.gpus.machines import GAMING_PC, MACHINES, RTX_4090, Machine
 from tests.support.web.gpu_pc import list_cards, make_job

@@ -13,7 +13,7 @@ from capabilities.audit.recorder import record_changes
 from deployments.allocations.api import AllocationSerializer, AllocationViewSet
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation
-from deployments.remote.rules.reports import ObservedState, RemoteInstanceReport
+from deployments.remote.rules import ObservedState, RemoteInstanceReport
 from dmsweb.api.lists import CheckedFilters
 from dmsweb.launch.bytecode import PACKAGES
 from node.machines.api import PortSerializer

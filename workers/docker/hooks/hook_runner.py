@@ -1,9 +1,13 @@
-"""Runs hooks. The engine runs them on while no worker watches, and the next worker takes them up from the journal."""
+"""Runs hooks and keeps a journal of their progress and output, from which the next worker resumes them."""
 
+import shutil
 import socket
+import struct
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
+from dataclasses import replace
+from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -11,28 +15,145 @@ from typing import Final
 from docker.errors import APIError, NotFound
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.atomic_files import write_atomically
 from deployments.ensemble.workload.hooks import HOOK_MAX_S, PRE_START, LifecycleHook, PreStartHook
 from deployments.logs.rules.query import LogQuery
-from deployments.logs.rules.text import LogPiece
+from deployments.logs.rules.text import STREAM_NUMBERS, LogPiece
 from deployments.secrets.rules.masking import SecretMasks
 from node.machines.rules.quantities import format_byte_size
 from workers.docker import logs
 from workers.docker.engine import Engine, describe_api_error
 from workers.docker.hijack import open_hijacked_stream
-from workers.docker.hooks.exec_lock import ExecLock
-from workers.docker.hooks.journal import HookJournal
+from workers.docker.hooks.backup_pause import ExecLock
 from workers.docker.hooks.rules import build_hook_request, format_hook_execution_id
 from workers.docker.rules.container import format_container_name
-from workers.docker.streams import iter_frames, read_batches_in_thread
+from workers.docker.streams import HEADER_BYTES, iter_frames, read_batches_in_thread
 from workers.docker.terminal import iter_socket_chunks
 from workers.docker.usage import measure_written_bytes
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import ExecutionRequest
+from workers.logs.files import skip_first_lines
 
 BEGUN: Final = "begun"
 DONE: Final = "done"
 PAUSE_S: Final = 0.1
 DISK_EVERY_S: Final = 5.0
+
+OUTPUT: Final = "output"
+OUTPUT_MAX_BYTES: Final = 1 << 20
+TRUNCATION_NOTICE: Final = b"\ndms: further output of the hooks is not kept\n"
+# The head of one of the engine's frames, and the time with which the payload begins here.
+_HEAD: Final = struct.Struct(">BxxxIQ")
+_TIME_BYTES: Final = _HEAD.size - HEADER_BYTES
+
+Reader = Callable[[LogQuery], Iterator[list[LogPiece]]]
+
+
+class HookJournal:
+    """A folder with a note for each hook that has begun, so that the next worker runs none of them twice."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+
+    def open(self) -> None:
+        """Make the folder. From then on, readers of the log look for the output of hooks."""
+        self.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+
+    def record_progress(self, hook: str, text: str) -> None:
+        """Store how far a hook has come."""
+        self.open()
+        write_atomically(self.folder / hook, text)
+
+    def read_progress(self, hook: str) -> str:
+        """Return the note about a hook; an empty text if it has not begun."""
+        try:
+            return (self.folder / hook).read_text()
+        except FileNotFoundError:
+            return ""
+
+    def list_started_hooks(self, kind: str) -> list[str]:
+        """Return the hooks of one kind that have a note."""
+        return [path.name for path in self.folder.glob(f"{kind}*")]
+
+    def remove(self) -> None:
+        """Delete the notes and the output."""
+        shutil.rmtree(self.folder, ignore_errors=True)
+
+    def write(self, batches: Iterable[list[LogPiece]]) -> None:
+        """Append the output of one hook while it arrives, and end its last lines."""
+        last: dict[int, LogPiece] = {}
+        with (self.folder / OUTPUT).open("ab", buffering=0) as file:
+
+            def append(at_ns: int, stream: int, text: bytes) -> None:
+                if (free_bytes := OUTPUT_MAX_BYTES - file.tell()) > 0:
+                    text = (
+                        text if len(text) + _HEAD.size < free_bytes else text[:free_bytes] + TRUNCATION_NOTICE
+                    )
+                    file.write(_HEAD.pack(stream, _TIME_BYTES + len(text), at_ns) + text)
+
+            try:
+                for piece in (piece for batch in batches for piece in batch if piece[1] and piece[2]):
+                    append(*piece)
+                    last[piece[1]] = piece
+            finally:
+                for at_ns, stream, text in last.values():
+                    if not text.endswith(b"\n"):
+                        append(at_ns, stream, b"\n")
+
+    def read_output(self, start: int = 0) -> tuple[list[LogPiece], int]:
+        """Return the output after `start` bytes of the file, and the position behind it."""
+        try:
+            with (self.folder / OUTPUT).open("rb") as file:
+                file.seek(start)
+                data = file.read()
+        except FileNotFoundError:
+            return [], start
+        pieces = [
+            (int.from_bytes(body[:_TIME_BYTES], "big"), stream, body[_TIME_BYTES:])
+            for stream, body in iter_frames([data])
+        ]
+        return pieces, start + len(data)
+
+    def merge_into_log(
+        self, query: LogQuery, read_log: Reader, stopped: Callable[[], bool]
+    ) -> Iterator[list[LogPiece]]:
+        """Yield the log that `read_log` returns, with the output of the hooks at its times."""
+        if query.follow:
+            # The first part ends by itself, so the output of a hook does not wait for the container's next line.
+            now = datetime.now(UTC)
+            yield from self.merge_into_log(
+                replace(query, follow=False, until=min(now, query.until or now)), read_log, stopped
+            )
+            later = replace(query, tail=None, since=max(now, query.since or now))
+            yield from self._interleave(later, read_log, stopped)
+        elif query.tail is None:
+            yield from self._interleave(query, read_log, stopped)
+        else:
+            pieces = [piece for batch in self._interleave(query, read_log, stopped) for piece in batch]
+            lines = sum(text.count(b"\n") for _, _, text in pieces)
+            lines += bool(pieces) and not pieces[-1][2].endswith(b"\n")
+            if last := list(skip_first_lines(pieces, lines - query.tail)):
+                yield last
+
+    def _interleave(
+        self, query: LogQuery, read_log: Reader, stopped: Callable[[], bool]
+    ) -> Iterator[list[LogPiece]]:
+        waiting: list[LogPiece] = []
+        position = 0
+
+        def take_due(until_ns: float) -> list[LogPiece]:
+            nonlocal waiting, position
+            new, position = self.read_output(position)
+            waiting += (piece for piece in new if _matches_query(piece, query))
+            pieces = [piece for piece in waiting if piece[0] <= until_ns]
+            waiting = [piece for piece in waiting if piece[0] > until_ns]
+            return pieces
+
+        for batch in read_log(query):
+            hook_pieces = take_due(max((at_ns for at_ns, _, _ in batch), default=0))
+            yield sorted([*hook_pieces, *batch], key=lambda piece: piece[0]) if hook_pieces else batch
+        if not stopped() and (hook_pieces := take_due(float("inf"))):
+            yield hook_pieces
 
 
 class HookFailedError(Exception):
@@ -277,3 +398,9 @@ def _build_hook_error(hook: LifecycleHook, error: ExecutorError) -> HookFailedEr
 
 def _skip_until(known_ns: int, batches: Iterator[list[LogPiece]]) -> Iterator[list[LogPiece]]:
     return ([piece for piece in batch if piece[0] > known_ns] for batch in batches)
+
+
+def _matches_query(piece: LogPiece, query: LogQuery) -> bool:
+    at_ns, stream, _ = piece
+    in_time = (query.since_ns or 0) <= at_ns <= (query.until_ns or at_ns)
+    return in_time and stream in STREAM_NUMBERS[query.stream]

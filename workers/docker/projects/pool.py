@@ -1,50 +1,64 @@
-"""Lends each job a copy of its project that no other job has, and takes it back for the person's next job.
+"""The pool of project copies: decides which jobs get one, lends it, and takes it back for the next job.
 
     DMS_HOME/work/projects/<name of a container>/                        a copy that a job has
     DMS_HOME/work/volumes/<the person's folder>/.job-cache/projects/*/   the copies that wait
 
 A copy counts as the disk of its job, and then as a part of the person's cache, outside the folder that jobs mount. It
 changes hands by a rename. It is compared with its stamps each time, so a crash at any point costs only time.
+
+Their hashes are those of the job's results, which the node has read after the job's end. A file that has not changed
+since then gets a stamp, like an uploaded one. The next start deletes it unless its upload has this very version.
 """
 
 import heapq
 import logging
 import os
 import posixpath
+import stat
 import time
 import uuid
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
-from dataclasses import replace
-from functools import partial
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass, replace
+from functools import cache, partial
+from itertools import islice
 from pathlib import Path, PurePosixPath
 from typing import Final
 
+import psutil
+from docker.errors import APIError
+
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.file_locks import hold_file_lock_if_free, hold_file_lock_when_free
-from deployments.formats.entries import BundleEntry
+from deployments.formats.archives import iter_archive_entries, open_chunk_stream
+from deployments.formats.entries import FILE, FOLDER, NS, BundleEntry, parse_mtime_ns
 from node.volumes.rules import JOB_CACHE_VOLUME
 from node.workers.stopping import Interrupted, sleep_unless_stopping
 from workers.caches.folders import IDLE_PROJECTS
 from workers.docker.archive import open_container_archive
 from workers.docker.engine import Engine
-from workers.docker.projects.adoption import (
-    adopt_written_files,
-    forget_written_files,
-    record_written_files,
-)
-from workers.docker.projects.changes import open_changes_archive
-from workers.docker.projects.conditions import can_mount_project, can_site_enter
 from workers.docker.projects.folder import (
     LISTED_MAX,
     PROJECT,
+    TICK_NS,
+    TOP,
     LentProject,
     Origin,
     ProjectFolder,
+    Stamps,
+    describe_version,
+    has_attributes,
+    open_changes_archive,
+    read_record,
+    write_record,
 )
-from workers.docker.rules.documents import Container
+from workers.docker.rules.container import GO_FOLDER, build_container_labels
+from workers.docker.rules.documents import Container, NewContainer
+from workers.docker.starting.preflight import stat_container_path
+from workers.docker.starting.volumes import create_temporary_container
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import ExecutionRequest
+from workers.images.platforms import choose_image_platform, inspect_image_for_platform
 
 logger = logging.getLogger(__name__)
 IDLE_MAX: Final = 4
@@ -53,6 +67,16 @@ LOCK_RETRY_S: Final = 0.02
 # The mark of a copy that an ended job is just giving back, and how long a start waits for it.
 RETURNING: Final = "returning"
 RETURN_WAIT_S: Final = 3.0
+
+# These have owners, tell upper from lower case, and move the ctime also for a write through mapped memory.
+FILE_SYSTEMS: Final = frozenset({"ext4", "xfs", "btrfs", "zfs", "f2fs"})
+REMEMBERED_IMAGES_MAX: Final = 256
+# By the image's id and platform, and the path. Reading an image takes a container.
+_known_free_paths: dict[tuple[str, str | None, str], bool] = {}
+
+RECORD: Final = "results.json"
+# No folder has this stamp, so the next start gives it its owner, mode and time.
+FOLDER_STAMP: Final = (0, 0, FOLDER)
 
 
 class ProjectPool:
@@ -284,3 +308,139 @@ def _read_last_use(root: Path) -> float:
         return root.stat().st_mtime
     except FileNotFoundError:
         return 0.0
+
+
+def can_mount_project(engine: Engine, request: ExecutionRequest, path: str, folder: Path) -> bool:
+    """Say whether a mount from inside `folder` at `path` gives the job the same files as a copy would."""
+    workload, top = request.workload, PurePosixPath(path)
+    mounted = [
+        *(mount.destination for mount in request.mounts),
+        *(str(folder).partition(":")[0] for folder in workload.tmpfs),
+    ]
+    inline_paths = [PurePosixPath(file.path) for file in workload.files if file.is_inline]
+    return (
+        not (workload.keep_container or workload.read_only or workload.hooks_before_start)
+        and not any(map(top.is_relative_to, mounted))
+        # These would be written before the upload, which replaces them.
+        and not any(inline_path.is_relative_to(top) for inline_path in inline_paths)
+        and _shares_files_with_site(engine)
+        and _has_reliable_file_system(folder)
+        and _is_free_in_image(engine, request, path)
+    )
+
+
+def can_site_enter(engine: Engine, top: BundleEntry) -> bool:
+    """Say whether the site can look into the uploaded folder once that belongs to the container's user."""
+    is_public = top.mode & stat.S_IROTH and top.mode & stat.S_IXOTH
+    return bool(is_public) or os.geteuid() == 0 or engine.traits.rootless
+
+
+def _shares_files_with_site(engine: Engine) -> bool:
+    """Say whether the engine runs on this kernel, and unpacks into a mounted folder without relabelling all of it."""
+    engine.client()
+    traits = engine.traits
+    return (
+        engine.is_local and (traits.rootless or not engine.is_apart) and not (traits.podman or traits.selinux)
+    )
+
+
+@cache
+def _has_reliable_file_system(folder: Path) -> bool:
+    above = (
+        disk for disk in psutil.disk_partitions(all=True) if folder.resolve().is_relative_to(disk.mountpoint)
+    )
+    disk = max(reversed(list(above)), key=lambda disk: len(disk.mountpoint), default=None)
+    return disk is not None and disk.fstype in FILE_SYSTEMS and "noexec" not in disk.opts.split(",")
+
+
+def _is_free_in_image(engine: Engine, request: ExecutionRequest, path: str) -> bool:
+    """Say whether a mount at the path hides nothing of the image."""
+    platform = choose_image_platform(engine, request.workload)
+    with engine.translate_errors("reading the image"):
+        try:
+            name = request.image_id or request.workload.image
+            image_id = request.image.image_id or inspect_image_for_platform(engine, name, platform)["Id"]
+            if (is_free := _known_free_paths.get((image_id, platform, path))) is None:
+                probe: NewContainer = {
+                    "Image": image_id,
+                    "Cmd": ["-"],
+                    "HostConfig": {"NetworkMode": "none"},
+                    "Labels": build_container_labels(request),
+                }
+                with create_temporary_container(engine, probe, platform) as container:
+                    is_free = _is_absent_or_empty(engine, container, path)
+        except APIError:  # the start gets the image, or says what is wrong
+            return False
+    if len(_known_free_paths) >= REMEMBERED_IMAGES_MAX:
+        _known_free_paths.clear()
+    _known_free_paths[image_id, platform, path] = is_free
+    return is_free
+
+
+def _is_absent_or_empty(engine: Engine, container: str, path: str) -> bool:
+    if (facts := stat_container_path(engine, container, path)) is None:
+        return True
+    if facts["linkTarget"] or not facts["mode"] & GO_FOLDER:
+        return False
+    _, chunks = open_container_archive(engine, {"Id": container}, path)
+    with closing(chunks), open_chunk_stream(chunks) as archive:
+        return len(list(islice(iter_archive_entries(archive), 2))) == 1
+
+
+@dataclass(frozen=True, slots=True)
+class WrittenFiles:
+    """By path, the mode, size, time and chunks of each result. None was read before `read_at_ns`."""
+
+    read_at_ns: int
+    files: Mapping[str, tuple[int, int, str, tuple[str, ...]]]
+
+
+def record_written_files(folder: ProjectFolder, entries: Mapping[str, BundleEntry], read_at_ns: int) -> None:
+    """Store the results of an ended job. They get no stamps yet, because they may have to be read once more."""
+    files = {path: (entry.mode, entry.size, entry.modified, entry.chunks) for path, entry in entries.items()}
+    write_record(folder.root / RECORD, WrittenFiles(read_at_ns, files))
+
+
+def forget_written_files(folder: ProjectFolder) -> None:
+    (folder.root / RECORD).unlink(missing_ok=True)
+
+
+def adopt_written_files(folder: ProjectFolder) -> None:
+    """Stamp the recorded results. No container may have the folder."""
+    written, stamps = read_record(folder.root / RECORD, WrittenFiles), folder.read_stamps()
+    forget_written_files(folder)
+    if written is None or not stamps.paths:
+        return
+    above, paths = _list_folders_above(written.files), dict(stamps.paths)
+    with suppress(OSError):  # as for a folder with too many files
+        for path, status in folder.walk(TOP, lambda path: path not in written.files and path not in above):
+            if status is None or stamps.match(path, status):
+                continue
+            if stat.S_ISDIR(status.st_mode):
+                if not stamps.has_folder_at(path):
+                    paths[path] = FOLDER_STAMP
+            elif path in written.files and status.st_ctime_ns < written.read_at_ns - TICK_NS:
+                mode, size, modified, chunks = written.files[path]
+                entry = BundleEntry(os.fsencode(path), FILE, mode, size, tuple(chunks), modified=modified)
+                if _equals_copy(status, entry, stamps) and not has_attributes(folder.files / path):
+                    paths[path] = (status.st_ino, status.st_ctime_ns, describe_version(entry, stamps.user))
+    folder.write_stamps(replace(stamps, paths=paths))
+
+
+def _list_folders_above(paths: Iterable[str]) -> set[str]:
+    folders = {TOP}
+    for path in paths:
+        folder = path
+        while (folder := posixpath.dirname(folder) or TOP) not in folders:
+            folders.add(folder)
+    return folders
+
+
+def _equals_copy(status: os.stat_result, entry: BundleEntry, stamps: Stamps) -> bool:
+    """Say whether a file is as the engine would write it. The engine's archives have only whole seconds."""
+    return (
+        (status.st_mode, status.st_size, status.st_nlink) == (stat.S_IFREG | entry.mode, entry.size, 1)
+        and (status.st_uid, status.st_gid) == tuple(stamps.owner)
+        and abs(status.st_mtime_ns - parse_mtime_ns(entry.modified or "0")) < NS
+        and bool(status.st_ctime_ns % NS)
+    )

@@ -1,7 +1,13 @@
-"""Makes the engine's document of a container from an execution request, and packs its provision scripts.
+"""Builds the engine's document of a container, with its mounts, networks, health check and provision scripts.
 
 The scripts are copied into the created container, which also works with a remote engine. A wrapper runs them and then
 replaces itself by the command, whose words it passes on unchanged.
+
+A folder inside a volume is never mounted by its path: a workload could replace it with a link, which the engine would
+follow on the machine. It becomes a volume of the engine, which `starting.subpaths` checks and holds.
+
+The node makes these checks itself, as it does those of ensembles: often until the first success, so that dependents
+start soon. The engine's own checks are therefore switched off.
 """
 
 import base64
@@ -14,8 +20,11 @@ import shlex
 import tarfile
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
 
 from deployments.ensemble.fields.records import to_json_value
+from deployments.ensemble.model import KEEP
 from deployments.ensemble.names import VARIABLE
 from deployments.ensemble.workload.files import FileSpec
 from deployments.ensemble.workload.model import Workload
@@ -23,25 +32,24 @@ from deployments.ensemble.workload.options import NO_NETWORK
 from deployments.formats.archives import open_chunk_stream, set_entry_mtime
 from deployments.rules.confinement import list_execution_violations
 from deployments.rules.limits import compute_oom_score
+from deployments.rules.ports import PortBinding
 from node.machines.rules.executors import get_abilities
+from workers.docker.rules.confinement import build_privilege_options
 from workers.docker.rules.documents import (
+    AnyContainer,
     Config,
+    EndpointSettings,
     HostConfig,
+    ImageCheck,
+    MountPoint,
     NewContainer,
+    NewMount,
+    VolumeOptions,
     merge_fields,
     omit_fields,
 )
-from workers.docker.rules.endpoint import (
-    Endpoint,
-    build_port_bindings,
-    choose_hostname,
-    list_dns_names,
-)
-from workers.docker.rules.healthcheck import OFF
-from workers.docker.rules.mounts import build_mount_document
-from workers.docker.rules.rights import build_privilege_options
 from workers.executors.base import EXECUTOR, HEALTHCHECK, LABEL, Cause, ExecutorError
-from workers.executors.order import ExecutionRequest
+from workers.executors.order import ExecutionRequest, Mount
 
 COPIED_BYTES = 1 << 20
 FOLDER = ".dms"
@@ -55,6 +63,51 @@ KEPT = f"{LABEL}.kept"
 KEPT_EXTRAS = f"{LABEL}.kept-extras"
 # The executor in the labels of a container that never starts, such as one through which files are copied.
 HELPER_EXECUTOR = "none"
+
+VOLUME: Final = f"{LABEL}.volume"
+SUBPATH: Final = f"{LABEL}.subpath"
+
+OFF: Final[ImageCheck] = {"Test": ["NONE"]}
+SHELL: Final = ("/bin/sh", "-c")
+# The engine's default, from which that of ensembles differs.
+TIMEOUT_NS: Final = 30_000_000_000
+TIMES: Final = {"Interval": "interval", "StartPeriod": "start_period", "StartInterval": "start_interval"}
+
+# The label with the `InstanceNames.key` of a container whose address the node has chosen.
+KEY = f"{LABEL}.names"
+# The label with the address of the router that a container has as its first name server.
+RESOLVER = f"{LABEL}.resolver"
+HOSTNAME_MAX = 63
+
+
+@dataclass(frozen=True, slots=True)
+class Endpoint:
+    """The `names` that a container has from its start. Without an `address`, the engine chooses one.
+
+    `network` is the engine's name. The endpoint in a container's first network holds those in its `others`.
+    Beside a router it has name `servers`, of which the router is the first.
+    """
+
+    names: tuple[str, ...]
+    address: str = ""
+    key: str = ""
+    publishes: bool = True
+    notes: tuple[str, ...] = ()
+    network: str = ""
+    others: tuple[Endpoint, ...] = ()
+    servers: tuple[str, ...] = ()
+
+    @property
+    def labels(self) -> dict[str, str]:
+        """The labels by which the node finds the endpoint again."""
+        key_label = next(({KEY: endpoint.key} for endpoint in (self, *self.others) if endpoint.address), {})
+        return key_label | ({RESOLVER: self.servers[0]} if self.servers else {})
+
+    @property
+    def document(self) -> EndpointSettings:
+        """The engine's document of it."""
+        fixed: EndpointSettings = {"IPAMConfig": {"IPv4Address": self.address}} if self.address else {}
+        return {"Aliases": expand_dns_aliases(self.names), **fixed}
 
 
 def list_non_shell_variables(environment: Sequence[str]) -> list[str]:
@@ -369,3 +422,101 @@ def _build_host_config(
         combined = [*value, *existing] if isinstance(value, list) and isinstance(existing, list) else value
         config = merge_fields(config, {option: combined})
     return config
+
+
+@dataclass(frozen=True, slots=True)
+class Subpath:
+    """A folder inside a volume, as a container has it. The engine's volume `name` mounts whatever `link` leads to."""
+
+    volume: Path
+    path: str
+    link: Path
+    name: str
+
+
+def build_mount_document(mount: Mount, request: ExecutionRequest) -> NewMount:
+    """Return one item of `HostConfig.Mounts`."""
+    place: NewMount = {"Target": mount.destination, "ReadOnly": mount.read_only}
+    if not mount.subpath:
+        return {"Type": "bind", "Source": str(mount.source), **place}
+    key = hashlib.sha256(repr((request.allocation_id, mount.source, mount.destination)).encode()).hexdigest()[
+        :32
+    ]
+    link = mount.source.with_name(f".subpath-{key}")
+    options: VolumeOptions = {
+        "NoCopy": True,
+        "Labels": {f"{LABEL}.node": request.node_did, VOLUME: str(mount.source), SUBPATH: mount.subpath},
+        "DriverConfig": {"Name": "local", "Options": {"type": "none", "o": "bind", "device": str(link)}},
+    }
+    return {"Type": "volume", "Source": f"dms-subpath-{key}", **place, "VolumeOptions": options}
+
+
+def list_subpaths(container: AnyContainer) -> list[Subpath]:
+    """Return the subpaths of an inspected container. Its labels cannot say them, because an image may set any."""
+    subpaths = []
+    for mount in (container.get("HostConfig") or {}).get("Mounts") or ():
+        options = mount.get("VolumeOptions") or {}
+        if SUBPATH in (labels := options.get("Labels") or {}):
+            link = Path(options["DriverConfig"]["Options"]["device"])
+            subpaths.append(Subpath(Path(labels[VOLUME]), labels[SUBPATH], link, mount["Source"]))
+    return subpaths
+
+
+def list_engine_volumes(container: AnyContainer) -> list[MountPoint]:
+    """Return the mounts of an inspected container whose files the engine keeps."""
+    subpath_names = {subpath.name for subpath in list_subpaths(container)}
+    mounts = container.get("Mounts") or ()
+    return [
+        mount for mount in mounts if mount.get("Type") == "volume" and mount.get("Name") not in subpath_names
+    ]
+
+
+def parse_image_healthcheck(config: Config) -> dict[str, Any] | None:
+    """Return the check of an image from its `Config`, or None if it has none. It never ends a workload."""
+    check = config.get("Healthcheck") or {}
+    kind, *words = check.get("Test") or ["NONE"]
+    if kind == "CMD-SHELL":
+        words = [*(config.get("Shell") or SHELL), *words]
+    elif kind != "CMD":
+        return None
+    if not words:
+        return None
+    healthcheck = {"type": "command", "exec": words, "timeout": check.get("Timeout") or TIMEOUT_NS}
+    healthcheck |= {
+        ensemble_key: duration
+        for engine_key, ensemble_key in TIMES.items()
+        if (duration := check.get(engine_key))
+    }
+    if check.get("Retries"):
+        healthcheck["retries"] = check["Retries"]
+    return healthcheck | {"on_unhealthy": KEEP}
+
+
+def list_dns_names(request: ExecutionRequest) -> tuple[str, ...]:
+    """Return all names by which others may look for an execution."""
+    return (request.dns_name, *map(str, request.workload.network_aliases))
+
+
+def expand_dns_aliases(names: Iterable[str]) -> list[str]:
+    """Return each name with and without the search domain, which a lookup may add."""
+    plain = dict.fromkeys(name.removesuffix(".internal") for name in names if name)
+    return [alias for name in plain for alias in (name, f"{name}.internal")]
+
+
+def choose_hostname(request: ExecutionRequest, endpoint: Endpoint) -> str:
+    """Return the container's hostname. The engine resolves it, too, so it is none of the names that are withheld."""
+    name = str(request.workload.hostname or request.dns_name.split(".")[0])[:HOSTNAME_MAX]
+    withheld = name in expand_dns_aliases(list_dns_names(request)) and any(
+        name not in expand_dns_aliases(network_endpoint.names)
+        for network_endpoint in (endpoint, *endpoint.others)
+    )
+    return f"{name[: HOSTNAME_MAX - 7]}-{request.execution_id[:6]}" if withheld else name
+
+
+def build_port_bindings(ports: Iterable[PortBinding], bind_address: str) -> dict[str, list[dict[str, str]]]:
+    """Return the engine's document of public ports."""
+    by_port: dict[str, list[dict[str, str]]] = {}
+    for port in ports:
+        entry = {"HostIp": port.address or bind_address, "HostPort": str(port.public)}
+        by_port.setdefault(f"{port.private}/{port.protocol}", []).append(entry)
+    return by_port

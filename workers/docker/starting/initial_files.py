@@ -1,8 +1,15 @@
-"""Puts the provision scripts and the files of the ensemble into a container that has not started yet."""
+"""Puts the provision scripts, the ensemble's files and the user's account into a container before it starts.
 
+Without one, HOME is `/`, which that user cannot write to, and programs that ask for the user's name fail.
+"""
+
+import io
+import tarfile
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from functools import partial
+from pathlib import PurePosixPath
+from typing import Final
 
 from docker.errors import NotFound
 
@@ -10,9 +17,13 @@ from deployments.formats.entries import BundleEntry
 from node.workers.progress import ByteProgress
 from workers.docker.engine import Engine
 from workers.docker.host_files import HostPath
+from workers.docker.job_init.program import ADDED_HOME
 from workers.docker.projects.folder import LentProject
 from workers.docker.rules import container as container_rules
+from workers.docker.rules.container import resolve_user_ids
 from workers.executors.order import ContainerView, ExecutionRequest
+
+PASSWD: Final = PurePosixPath("/etc/passwd")
 
 
 def put_initial_files(
@@ -90,3 +101,30 @@ def read_container_file(engine: Engine, container: str, path: str) -> Iterator[b
     except NotFound:
         return None
     return None if facts["mode"] & container_rules.GO_FOLDER else container_rules.extract_single_file(packed)
+
+
+def add_missing_account(engine: Engine, request: ExecutionRequest, container: str, user: str) -> None:
+    """Add an account to a container that has not started. The engine takes HOME from it, also for `exec`."""
+    name = user.partition(":")[0]
+    is_mounted = any(PASSWD.is_relative_to(mount.destination) for mount in request.mounts)
+    if not (name.isascii() and name.isdecimal() and int(name)) or is_mounted or request.workload.read_only:
+        return
+    with engine.translate_errors("adding an account for its user"):
+        accounts = b"".join(read_container_file(engine, container, str(PASSWD)) or ()).splitlines()
+        uid, gid = resolve_user_ids(user, "")
+        if not any(account.split(b":")[2:3] == [b"%d" % uid] for account in accounts):
+            accounts.append(b"user%d:x:%d:%d::%s:/bin/sh" % (uid, uid, gid, ADDED_HOME))
+            engine.client().put_archive(container, "/", _pack_account(b"\n".join(accounts) + b"\n", uid, gid))
+
+
+def _pack_account(passwd: bytes, uid: int, gid: int) -> bytes:
+    """Return a tar archive to unpack at `/`, with the new /etc/passwd and the home folder."""
+    file = tarfile.TarInfo(str(PASSWD.relative_to("/")))
+    file.size = len(passwd)
+    home = tarfile.TarInfo(ADDED_HOME.decode().lstrip("/"))
+    home.type, home.mode, home.uid, home.gid = tarfile.DIRTYPE, 0o755, uid, gid
+    buffer = io.BytesIO()
+    with tarfile.open(fileobj=buffer, mode="w") as tar:
+        tar.addfile(file, io.BytesIO(passwd))
+        tar.addfile(home)
+    return buffer.getvalue()

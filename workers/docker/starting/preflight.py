@@ -1,15 +1,16 @@
-"""Finds what would fail the start of a container, with one that has no volumes, ports or network and never starts.
+"""Finds in advance what would fail the start of a container, and remembers the executions that were prepared.
 
 The engine checks the options when it creates that container. Its files show whether the user and the command exist.
 What a mount or a copied file may bring is left to the start.
 """
 
 import posixpath
-from collections.abc import Callable
-from contextlib import suppress
+import shutil
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import cached_property
-from pathlib import PurePosixPath
+from pathlib import Path, PurePosixPath
 from typing import Final
 
 from docker.errors import APIError, ImageNotFound, NotFound
@@ -23,9 +24,9 @@ from workers.docker.engine import Engine
 from workers.docker.gpu import choose_gpu_options, must_avoid_toolkit
 from workers.docker.podman import normalize_path_stat
 from workers.docker.rules import container as container_rules
+from workers.docker.rules.confinement import drop_unsupported_limits, parse_refused_limits
 from workers.docker.rules.cuda import check_cuda
 from workers.docker.rules.documents import Config, NewContainer, PathFacts
-from workers.docker.rules.limits import drop_unsupported_limits, parse_refused_limits
 from workers.docker.starting.volumes import create_temporary_container
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import ExecutionRequest
@@ -35,6 +36,8 @@ from workers.images.platforms import choose_image_platform
 # The engine mounts these into every container.
 ENGINE_MOUNTS: Final = ("/proc", "/sys", "/dev", "/run", "/sbin/docker-init")
 NAMES_MAX_BYTES: Final = 1 << 20
+
+READY = "ready"
 
 
 def run_container_preflight(
@@ -200,3 +203,48 @@ def stat_container_path(engine: Engine, container: str, path: str) -> PathFacts 
             )
     except NotFound:
         return None
+
+
+class Preparations:
+    """Keeps a folder for each deployment, with a file for each execution. The file is empty until that is ready.
+
+    `forget` drops what the executor has stored about an execution.
+    """
+
+    def __init__(self, folder: Path, forget: Callable[[str], None]) -> None:
+        self._folder = folder
+        self._forget = forget
+
+    @contextmanager
+    def track_preparation(self, request: ExecutionRequest) -> Iterator[None]:
+        """Count the execution as ready if the block succeeds."""
+        file = self._file(request)
+        file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        file.touch()
+        yield
+        file.write_text(READY)
+
+    def is_ready(self, request: ExecutionRequest) -> bool:
+        """Say whether the execution was prepared to the end."""
+        try:
+            return self._file(request).read_text() == READY
+        except FileNotFoundError:
+            return False
+
+    def mark_started(self, request: ExecutionRequest) -> None:
+        """Leave what is stored about the execution to its container, with which it goes."""
+        self._file(request).unlink(missing_ok=True)
+
+    def list_deployments(self) -> list[str]:
+        """Return the deployments for which something was prepared."""
+        return [folder.name for folder in self._folder.glob("*/")]
+
+    def clear(self, deployment_id: str) -> None:
+        """Drop what was stored for those executions of an ended deployment that never started."""
+        folder = self._folder / deployment_id
+        for file in list(folder.glob("*")):
+            self._forget(file.name)
+        shutil.rmtree(folder, ignore_errors=True)
+
+    def _file(self, request: ExecutionRequest) -> Path:
+        return self._folder / request.deployment_id / request.execution_id

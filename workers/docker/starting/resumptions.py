@@ -1,28 +1,58 @@
-"""Starts the next attempt of an allocation in the container of the attempt before, so that its files stay.
+"""Resumes an allocation in its previous container, or carries the files into a new one if it must be replaced.
 
 The container gets the name of the new execution. Its labels cannot change and its log goes on, so a small file with
 that name says whose it is now and where the new attempt begins. Its GPUs, ports and secrets cannot change either:
 for others, `file_copier` brings its files into a new container.
+
+The new container's own layer becomes what the old one's was. A commit would be quicker. But its image would hold the
+secrets of the environment, add a layer each time, and keep deleted files where no disk limit counts them.
+
+The engine prepares a container with the container's own fraction of the processor. With 0.05 cores that takes a second.
+So most containers start with a whole core, and get their limit afterwards.
 """
 
 import hashlib
 import json
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+import posixpath
+import re
+import tarfile
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing, suppress
 from dataclasses import asdict, dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from typing import Final
 
 from docker.errors import APIError
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.atomic_files import write_atomically
+from capabilities.rules.product import DMS
+from deployments.formats.archives import (
+    BUFFER_BYTES,
+    END,
+    InvalidArchiveError,
+    TarEntry,
+    coalesce_chunks,
+    open_chunk_stream,
+    select_archive_entries,
+)
 from deployments.logs.rules.query import LogQuery
 from node.allowances.rules import DEFAULT_RIGHTS
+from node.machines.rules.quantities import format_byte_size
+from node.workers.progress import ByteProgress
 from workers.docker import logs
-from workers.docker.engine import Engine
-from workers.docker.rules.container import HELPER_EXECUTOR, KEPT, KEPT_EXTRAS, format_container_name
-from workers.docker.rules.documents import Container, ListedContainer
-from workers.executors.base import EXECUTOR, LABEL, NOTES, ExecutorError
+from workers.docker.engine import Engine, describe_api_error
+from workers.docker.rules.container import (
+    HELPER_EXECUTOR,
+    KEPT,
+    KEPT_EXTRAS,
+    format_container_name,
+    list_engine_volumes,
+)
+from workers.docker.rules.documents import Container, HostConfig, ListedContainer
+from workers.docker.starting import initial_files
+from workers.executors.base import EXECUTOR, LABEL, NOTES, Cause, ExecutorError
 from workers.executors.order import ExecutionRequest
 
 EXECUTION = f"{LABEL}.execution"
@@ -32,6 +62,19 @@ LAST_LINES = 20
 # The second state is Podman's.
 UNSTARTED = ("created", "initialized")
 FILES_LOST = "it has a new container without the files of the one before, which the container engine has lost"
+
+# Kinds in the engine's list of changes.
+ADDED, DELETED = 1, 2
+PROGRESS_TEXT: Final = "copying the files of its earlier container"
+# The engine's list has replacement characters in a name that is not UTF-8. Engines differ in their number.
+UNDECODED: Final = re.compile("\ufffd+")
+
+STARTING_NANO_CPUS = 1_000_000_000
+PERIOD_US = 100_000
+CHANGEABLE = ("NanoCpus", "CpuShares", "Memory", "MemorySwap", "MemoryReservation")
+RUNC = ("runc", "io.containerd.runc.v2")
+# How the engine and its runtime say that there is nothing left to limit.
+HAS_ENDED = ("stopped container", "container not running")
 
 
 @dataclass(frozen=True, slots=True)
@@ -235,3 +278,163 @@ class Resumptions:
             self._folder / name, json.dumps(asdict(ResumedAttempt(execution_id, started, after_ns)))
         )
         client.rename(container["Id"], name)
+
+
+class ContainerFileCopier:
+    """Copies from an inspected container that has ended into one that was never started. The first stays as it is."""
+
+    def __init__(self, engine: Engine, request: ExecutionRequest, source: Container, target: str) -> None:
+        self._engine, self._request, self._source, self._target = engine, request, source, target
+        self._copied_bytes = 0
+        self._progress = ByteProgress(PROGRESS_TEXT, request.progress)
+
+    def run(self) -> None:
+        """Copy everything. After an ExecutorError the target is incomplete, and must not start."""
+        self._request.progress(PROGRESS_TEXT)
+        try:
+            self._copy()
+        except ExecutorError as error:
+            if error.cause is not Cause.START_FAILED:
+                raise
+            detail = f"{error.detail}; they stay in the container {self._source['Name'].lstrip('/')}"
+            hint = f"{DMS} deploy --replace starts without them"
+            raise error.with_detail(f"{detail}, and {hint}") from error
+
+    def _copy(self) -> None:
+        with self._engine.translate_errors(PROGRESS_TEXT):
+            client = self._engine.client()
+            for mount in list_engine_volumes(self._source):
+                content, _ = client.get_archive(self._source["Id"], f"{mount['Destination']}/.")
+                with closing(content):
+                    client.put_archive(
+                        self._target, mount["Destination"], self._iter_until_cancelled(content)
+                    )
+            if self._request.workload.read_only:
+                initial_files.put_secrets(self._engine, self._request, self._target)
+            else:
+                self._copy_layer()
+
+    def _copy_layer(self) -> None:
+        client, changes = self._engine.client(), self._fetch_changes(self._source["Id"])
+        deleted = {path for path, kind in changes.items() if kind == DELETED}
+        topmost = [path for path in deleted if posixpath.dirname(path) not in deleted]
+        for path in topmost:
+            self._delete(path)
+        client.put_archive(self._target, "/", END)  # the engine makes the mount points for any archive
+        target_changes = self._fetch_changes(self._target)
+        if undeleted := [path for path in topmost if target_changes.get(path) != DELETED]:
+            raise ExecutorError(
+                Cause.START_FAILED, f"{PROGRESS_TEXT}: the engine does not delete {undeleted[0]!r}"
+            )
+        initial_files.put_secrets(self._engine, self._request, self._target)
+        # Mount points and secrets stay as they are now. The engine's list has their paths with links resolved.
+        written = self._fetch_changes(self._target)
+        excluded = {
+            path for path, kind in written.items() if kind == ADDED or kind != target_changes.get(path)
+        }
+        excluded -= {posixpath.dirname(path) for path in written}
+        excluded |= {mount["Destination"] for mount in self._source.get("Mounts") or ()}
+        # Podman lists a folder as deleted that was made again. The export has what exists.
+        with closing(archive := self._export_paths(changes.keys() - excluded)):
+            client.put_archive(self._target, "/", archive)
+
+    def _fetch_changes(self, container: str) -> dict[str, int]:
+        """Return the kind of change for each path at which a container differs from its image."""
+        changes = self._engine.fetch(
+            f"/containers/{container}/changes", timeout_s=NUMBERS.docker_pull_timeout_s
+        )
+        return {change["Path"]: change["Kind"] for change in changes or ()}
+
+    def _delete(self, path: str) -> None:
+        """Delete a file or a folder of the target, in which no program can run yet.
+
+        The engine has no call for that. It does remove what is in the way of a hard link, and then fails to link the
+        path to itself.
+        """
+        self._require_not_cancelled()
+        link = tarfile.TarInfo(path.lstrip("/"))
+        link.type, link.linkname = tarfile.LNKTYPE, link.name
+        with suppress(APIError):
+            self._engine.client().put_archive(self._target, "/", link.tobuf(tarfile.PAX_FORMAT) + END)
+
+    def _export_paths(self, paths: set[str]) -> Generator[bytes]:
+        """Yield an archive of these paths. Only an export leaves the volumes out and keeps all hard links."""
+        paths = {UNDECODED.sub("\ufffd", path) for path in paths}
+
+        def is_wanted(item: TarEntry) -> bool:
+            name = UNDECODED.sub("\ufffd", item.name.decode(errors="replace"))
+            if wanted := posixpath.normpath(f"/{name}") in paths:
+                self._count_against_disk_limit(item.size)
+            return wanted
+
+        path, timeout_s = f"/containers/{self._source['Id']}/export", NUMBERS.docker_pull_timeout_s
+        with self._engine.open_stream("GET", path, params={}, read_timeout_s=timeout_s) as export:
+            try:
+                yield from coalesce_chunks(
+                    select_archive_entries(
+                        open_chunk_stream(self._iter_until_cancelled(export.iter_content(BUFFER_BYTES))),
+                        is_wanted,
+                    )
+                )
+            except InvalidArchiveError as error:
+                raise ExecutorError(Cause.START_FAILED, f"{PROGRESS_TEXT}: {error}", transient=True) from None
+
+    def _count_against_disk_limit(self, size: int) -> None:
+        """Refuse more than the allocation's disk. An archive has no holes, so a sparse file could fill the machine."""
+        self._copied_bytes += size
+        if self._copied_bytes > (
+            limit_bytes := max(self._request.disk_bytes, self._request.disk_limit_bytes)
+        ):
+            detail = f"{PROGRESS_TEXT}: they have more than its disk of {format_byte_size(limit_bytes)}"
+            raise ExecutorError(Cause.START_FAILED, detail)
+
+    def _iter_until_cancelled(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
+        for chunk in self._progress.count(chunks):
+            self._require_not_cancelled()
+            yield chunk
+
+    def _require_not_cancelled(self) -> None:
+        if self._request.cancelled():
+            raise ExecutorError(Cause.STOPPED, "cancelled before the start")
+
+
+def can_limit_after_start(engine: Engine, request: ExecutionRequest) -> bool:
+    """Say whether the container may get its limit after its start.
+
+    An update writes the rules for devices again, without those that a hook or another runtime has added. The container
+    would lose its GPU that way. The name of a device may stand for such hooks, too.
+    """
+    plain = not request.gpus and not request.workload.devices
+    return plain and not engine.traits.podman and next(iter(engine.runtimes), "") in RUNC
+
+
+def sync_container_limits(engine: Engine, container: Container, wanted: HostConfig) -> None:
+    """Give an inspected container that does not run the limits in the HostConfig `wanted`."""
+    limits = {key: value for key, value in wanted.items() if key in CHANGEABLE and isinstance(value, int)}
+    if not engine.traits.can_update_limits or all(
+        container["HostConfig"].get(key) == limits[key] for key in limits
+    ):
+        return
+    if engine.traits.podman and "NanoCpus" in limits:  # which it ignores in an update
+        limits |= {"CpuPeriod": PERIOD_US, "CpuQuota": limits.pop("NanoCpus") * PERIOD_US // 1_000_000_000}
+    update_container_limits(engine, str(container["Id"]), limits)
+
+
+def update_container_limits(engine: Engine, container: str, limits: Mapping[str, int]) -> None:
+    """Set limits of a container. Harmless when it has just ended."""
+    with engine.translate_errors("setting its limits"):
+        try:
+            engine.open_stream(
+                "POST",
+                f"/containers/{container}/update",
+                params={},
+                headers={"Content-Type": "application/json"},
+                data=json.dumps(limits).encode(),
+                read_timeout_s=NUMBERS.docker_timeout_s,
+            ).close()
+        except APIError as error:
+            # A short task may have ended already, even if the engine has not noted that yet.
+            if any(mark in describe_api_error(error) for mark in HAS_ENDED):
+                return
+            if engine.client().inspect_container(container)["State"].get("Running"):
+                raise

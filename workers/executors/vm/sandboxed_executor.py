@@ -19,14 +19,15 @@ from workers.executors.process.executor import PROBES, ProcessExecutor
 from workers.executors.process.state import hash_node_did
 from workers.executors.vm import image
 from workers.executors.vm.agent import AgentCommand, GuestAgent
-from workers.executors.vm.disks import add_disk_volume, validate_disk_images
 from workers.executors.vm.firmware import find_uefi_firmware
 from workers.executors.vm.guest import (
+    add_disk_volume,
     build_cloud_init_seed,
     build_firmware_variables,
     build_qemu_command,
     keeps_disks,
     list_guest_disks,
+    validate_disk_images,
 )
 
 # The only folder of a sandbox that counts as its disk.

@@ -16,7 +16,7 @@ from typing import Final
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.workload.build import DOCKERFILE, DOCKERFILE_MAX_BYTES
 from deployments.ensemble.workload.model import Workload
-from deployments.images.dockerfile.parser import DockerfileError
+from deployments.images.dockerfile import DockerfileError
 from deployments.rules.images import ALWAYS, PinnedImage, derive_image_name, list_digest_references
 from deployments.rules.progress import Progress, build_image_progress
 from deployments.secrets.rules.registries import find_workload_login

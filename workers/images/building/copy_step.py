@@ -9,8 +9,8 @@ from typing import Final
 
 from deployments.formats.entries import BUNDLE_CHUNK_BYTES
 from deployments.formats.ignore import IgnorePatterns
-from deployments.images.dockerfile.parser import DockerfileError
-from workers.docker.rules.copy_instructions import (
+from deployments.images.dockerfile import DockerfileError
+from workers.docker.rules.build_instructions import (
     Copy,
     apply_chmod,
     compute_parent_mode,

@@ -10,15 +10,15 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from deployments.images.dockerfile.parser import (
+from deployments.images.dockerfile import (
     SCRIPTS,
     SHELL,
     DockerfileError,
     Heredoc,
     format_shell_exports,
 )
+from workers.docker.rules.build_instructions import BIND, CACHE, SECRET, TMPFS, RunMount
 from workers.docker.rules.documents import NewMount
-from workers.docker.rules.run_mounts import BIND, CACHE, SECRET, TMPFS, RunMount
 from workers.images.building import caches
 from workers.images.building.files import MOUNT_POINT, BuildFiles
 from workers.images.building.layer import LayerWriter, fingerprint_tar_entry

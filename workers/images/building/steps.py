@@ -11,12 +11,10 @@ from capabilities.rules.variables import parse_variables
 from deployments.ensemble.secrets import decode_build_secrets
 from deployments.ensemble.workload.build import DOCKERFILE_MAX_BYTES
 from deployments.ensemble.workload.options import HOST, NO_NETWORK
-from deployments.images.dockerfile import parser
-from deployments.images.dockerfile.parser import BuildStage, Instruction
-from deployments.images.dockerfile.words import Expansion, quote_literal
+from deployments.images import dockerfile
+from deployments.images.dockerfile import BuildStage, Expansion, Instruction, quote_literal
 from workers.docker.proxies import PROXY_VARIABLES, strip_credentials
-from workers.docker.rules.copy_instructions import parse_copy_instruction
-from workers.docker.rules.run_mounts import parse_run_options
+from workers.docker.rules.build_instructions import parse_copy_instruction, parse_run_options
 from workers.executors.order import ExecutionRequest
 from workers.images.access import OWNER
 from workers.images.building.copy_step import add_working_folder, apply_copy
@@ -63,8 +61,10 @@ class DockerfileInterpreter:
         # An ARG can bring its value into the image, so it never has the credentials of the machine's proxies.
         self._build_args = {name: strip_credentials(value) for name, value in bench.proxies.items()}
         self._build_args |= self._build.args
-        self._global_args = parser.build_platform_arguments("BUILD", machine)
-        self._global_args |= parser.build_platform_arguments("TARGET", request.workload.platform or machine)
+        self._global_args = dockerfile.build_platform_arguments("BUILD", machine)
+        self._global_args |= dockerfile.build_platform_arguments(
+            "TARGET", request.workload.platform or machine
+        )
         self._global_args |= self._build_args
         self._stages: Sequence[BuildStage] = ()
         self._results: dict[int, StageState] = {}
@@ -72,19 +72,21 @@ class DockerfileInterpreter:
 
     def run(self, text: str) -> str:
         """Return the id of the image. Raise DockerfileError or ExecutorError."""
-        self._stages = parser.parse_stages(text, self._global_args)
-        needed = parser.list_required_stages(self._stages, self._build.target)
+        self._stages = dockerfile.parse_stages(text, self._global_args)
+        needed = dockerfile.list_required_stages(self._stages, self._build.target)
         self._total = sum(1 + len(stage.steps) for stage in needed)
         for stage in needed:
             self._report_step(stage.opening)
             state, triggers = self._start_stage(stage)
             for step in (*triggers, *stage.steps):
                 self._report_step(step)
-                with parser.open_expansion(step, ChainMap(state.arguments, state.environment)) as expansion:
+                with dockerfile.open_expansion(
+                    step, ChainMap(state.arguments, state.environment)
+                ) as expansion:
                     self._execute_instruction(state, step, expansion)
             if stage is needed[-1]:
                 state.lines += [
-                    parser.format_key_value_line("LABEL", {key: text})
+                    dockerfile.format_key_value_line("LABEL", {key: text})
                     for key, text in self._build.labels.items()
                 ]
                 state.lines += state.volumes
@@ -106,7 +108,7 @@ class DockerfileInterpreter:
             earlier = self._results[base]
             image = earlier.image
         else:
-            image = base if base == parser.SCRATCH else self._obtain(base, stage.platform)
+            image = base if base == dockerfile.SCRATCH else self._obtain(base, stage.platform)
         texts = self._bench.fetch_config(image).get("OnBuild") or ()
         image = self._bench.copy_for_owner(
             image, f"LABEL {OWNER}={compute_owner_label(self._request.owner_did)}"
@@ -121,7 +123,7 @@ class DockerfileInterpreter:
             arguments=dict(earlier.arguments) if earlier else {},
             volumes=list(earlier.volumes) if earlier else [],
         )
-        return state, [step for text in texts for step in parser.parse_instructions(str(text))]
+        return state, [step for text in texts for step in dockerfile.parse_instructions(str(text))]
 
     def _flush_lines(self, state: StageState) -> str:
         """Give the engine the lines that wait, and return the image."""
@@ -135,10 +137,10 @@ class DockerfileInterpreter:
             self._copy(state, step, expansion)
         elif step.word == "WORKDIR":
             self._set_workdir(
-                state, step, parser.resolve_build_path(expansion.expand_word(step.rest), state.folder)
+                state, step, dockerfile.resolve_build_path(expansion.expand_word(step.rest), state.folder)
             )
         elif step.word == "ARG":
-            for name, default in parser.parse_arg_defaults(step):
+            for name, default in dockerfile.parse_arg_defaults(step):
                 value = self._build_args.get(name, self._global_args.get(name) if default is None else None)
                 if value is not None or default is not None:
                     resolved = expansion.expand_word(default or "") if value is None else value
@@ -146,13 +148,13 @@ class DockerfileInterpreter:
         elif step.word == "VOLUME":
             paths = [
                 quote_literal(expansion.expand_word(word))
-                for word in parser.parse_json_words(step.rest) or step.rest.split()
+                for word in dockerfile.parse_json_words(step.rest) or step.rest.split()
             ]
             state.volumes.append(
                 self._count_expanded(step, f"VOLUME {json.dumps(paths, ensure_ascii=False)}")
             )
         elif step.word == "ONBUILD":
-            state.triggers.append(parser.format_engine_line(step))
+            state.triggers.append(dockerfile.format_engine_line(step))
         else:
             state.lines.append(self._count_expanded(step, _apply_setting(state, step, expansion)))
             if step.word == "ENTRYPOINT" and state.command:
@@ -171,7 +173,7 @@ class DockerfileInterpreter:
     def _set_workdir(self, state: StageState, step: Instruction, folder: str) -> None:
         if state.user not in ROOT:  # the engine would give a new folder to root
             image = self._flush_lines(state)
-            with parser.attribute_errors_to(step):
+            with dockerfile.attribute_errors_to(step):
                 state.image = self._bench.get_or_build_step(
                     [image, folder, state.user],
                     lambda: add_working_folder(self._bench, self._files, image, folder, state.user),
@@ -192,7 +194,7 @@ class DockerfileInterpreter:
             self._build.dockerfile or None,
             bool(self._build.dockerfile_inline),
         ]
-        with parser.attribute_errors_to(step):
+        with dockerfile.attribute_errors_to(step):
             state.image = self._bench.get_or_build_step(
                 [image, repr(copy), origin], lambda: apply_copy(self._bench, self._files, image, copy, source)
             )[0]
@@ -212,14 +214,14 @@ class DockerfileInterpreter:
         }
         arguments = {name: value for name, value in state.arguments.items() if name not in proxies}
         command = RunCommand(
-            words=parser.build_run_command(
-                step, self._bench.fetch_config(image).get("Shell") or parser.SHELL, arguments
+            words=dockerfile.build_run_command(
+                step, self._bench.fetch_config(image).get("Shell") or dockerfile.SHELL, arguments
             ),
             mounts=[
                 replace(mount, stage=self._resolve_from_image(state, step, mount.stage))
                 for mount in options.mounts
             ],
-            script=parser.find_heredoc_script(step),
+            script=dockerfile.find_heredoc_script(step),
             offline=NO_NETWORK in (options.network, self._build.network),
             secrets=decode_build_secrets(self._request.workload),
             proxies=proxies,
@@ -233,7 +235,7 @@ class DockerfileInterpreter:
         # Somebody who may not use a secret of the site must not get what a command has made with it.
         mounted = {mount.name for mount in command.mounts}
         secrets = [secret.secret or None for secret in self._build.secrets if secret.id in mounted]
-        with parser.attribute_errors_to(step):
+        with dockerfile.attribute_errors_to(step):
             run = RunStep(self._bench, self._files, image, command, anew=self._build.no_cache)
             state.image, was_cached = run.build_image([self._build.extra_hosts or None, secrets])
         if was_cached:
@@ -243,7 +245,7 @@ class DockerfileInterpreter:
         """Return the id of the stage or of the image that `from` names; an empty text without a name."""
         if not name:
             return ""
-        number = parser.find_stage_number(self._stages[: state.stage.number], name)
+        number = dockerfile.find_stage_number(self._stages[: state.stage.number], name)
         if number is None:
             return self._obtain(name, state.stage.platform)
         if number not in self._results:
@@ -254,18 +256,18 @@ class DockerfileInterpreter:
 def _apply_setting(state: StageState, step: Instruction, expansion: Expansion) -> str:
     """Return the line of an instruction that sets what containers begin with, and note what later steps need of it."""
     if step.word in ("ENV", "LABEL"):
-        pairs = parser.parse_key_values(step, expansion)
+        pairs = dockerfile.parse_key_values(step, expansion)
         if step.word == "ENV":
             state.environment |= pairs
             for name in pairs:
                 state.arguments.pop(name, None)
-        return parser.format_key_value_line(step.word, pairs)
+        return dockerfile.format_key_value_line(step.word, pairs)
     if step.word == "USER":
         state.user = expansion.expand_word(step.rest)
         return f"USER {quote_literal(state.user)}"
     if step.word in ("EXPOSE", "STOPSIGNAL"):
         return " ".join([step.word, *map(quote_literal, expansion.expand_word(step.rest).split())])
-    line = parser.format_engine_line(step)
+    line = dockerfile.format_engine_line(step)
     if step.word == "CMD":
         state.command = line
     return line

@@ -25,11 +25,11 @@ from deployments.formats.entries import (
 )
 from deployments.formats.ignore import IgnorePatterns
 from deployments.formats.paths import normalize_from_root
-from deployments.images.dockerfile.parser import DockerfileError, resolve_build_path
+from deployments.images.dockerfile import DockerfileError, resolve_build_path
 from workers.docker.engine import Engine
 from workers.docker.podman import normalize_path_stat
+from workers.docker.rules.build_instructions import WILDCARD
 from workers.docker.rules.container import GO_FOLDER
-from workers.docker.rules.copy_instructions import WILDCARD
 from workers.executors.base import Cause
 from workers.executors.order import BuildContext
 from workers.images.building.layer import build_tar_entry

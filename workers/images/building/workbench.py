@@ -1,4 +1,4 @@
-"""Makes one image from another: the engine copies files and sets what containers begin with, and commands run in one.
+"""Makes one image from another: copies files, changes its settings, runs commands and measures their writes.
 
 Such a container has the rights, the limits and the network of the allocation, and its changes become the next image.
 The engine's own builder could limit neither its rights nor its processes.
@@ -7,6 +7,7 @@ The engine's own builder could limit neither its rights nor its processes.
 import hashlib
 import json
 import re
+import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -15,7 +16,8 @@ from pathlib import Path
 from typing import Final, cast
 
 import psutil
-from docker.errors import APIError, NotFound
+import requests
+from docker.errors import APIError, DockerException, NotFound
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.full_disk import find_engine_root, measure_free_bytes
@@ -23,7 +25,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.ensemble.workload.model import Workload
 from deployments.ensemble.workload.options import HOST, NO_NETWORK
 from deployments.formats.archives import END
-from deployments.images.dockerfile import parser
+from deployments.images import dockerfile
 from deployments.logs.rules.query import LogQuery
 from deployments.rules.progress import build_image_progress
 from deployments.secrets.rules.masking import MASK, SecretMasks, build_secret_placeholders
@@ -33,6 +35,7 @@ from workers.docker import logs
 from workers.docker.engine import FULL_HINT, Engine, describe_api_error
 from workers.docker.proxies import get_build_proxies
 from workers.docker.rules import container as container_rules
+from workers.docker.rules.confinement import drop_unsupported_limits, parse_refused_limits, relabel_binds
 from workers.docker.rules.documents import (
     Config,
     Container,
@@ -41,14 +44,11 @@ from workers.docker.rules.documents import (
     NewMount,
     omit_fields,
 )
-from workers.docker.rules.limits import drop_unsupported_limits, parse_refused_limits
-from workers.docker.rules.selinux import relabel_binds
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import BuildContext, ExecutionRequest
 from workers.firewall.firewall import Firewall
 from workers.images.building.layer import LayerWriter, stream_tar_archive
 from workers.images.building.log import BuildLog
-from workers.images.building.watch import WATCH_S, BuildDiskWatcher
 from workers.images.engine_requests import stream_engine_request
 from workers.images.rules import FULL
 
@@ -63,6 +63,42 @@ HARMLESS: Final = "LABEL dms.opened=1"
 STEP: Final = re.compile(r"^(?: -)?--> ([0-9a-f]{12,64})$", re.MULTILINE)
 # Texts about the progress that follow each other faster are lost, so the last one is repeated.
 PROGRESS_EVERY_S: Final = 0.7
+
+WATCH_S: Final = 1.0
+
+
+class BuildDiskWatcher:
+    """Measures what a container writes, in a thread of its own: the engine reads the whole layer for it.
+
+    `grown` returns what it has added to its caches.
+    """
+
+    def __init__(self, engine: Engine, container: str, grown: Callable[[], int]) -> None:
+        self.written = 0
+        self._engine, self._container, self._grown = engine, container, grown
+        self._ended = threading.Event()
+
+    def __enter__(self) -> BuildDiskWatcher:
+        threading.Thread(target=self._run, name="docker-build", daemon=True).start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._ended.set()
+
+    def _run(self) -> None:
+        pause_s = WATCH_S
+        while not self._ended.wait(pause_s):
+            began = time.monotonic()
+            with suppress(DockerException, ExecutorError, requests.RequestException):
+                document = self._engine.fetch(
+                    f"/containers/{self._container}/json",
+                    params={"size": "1"},
+                    timeout_s=NUMBERS.docker_timeout_s,
+                )
+                self.written = int(document.get("SizeRw") or 0) + self._grown()
+            pause_s = max(WATCH_S, 10 * (time.monotonic() - began))
+
+
 # Options of a container that the commands of its build have, too.
 
 
@@ -163,7 +199,7 @@ class Workbench:
 
     def fetch_config(self, image: str) -> Config:
         """Return what containers of an image begin with."""
-        if image == parser.SCRATCH:
+        if image == dockerfile.SCRATCH:
             return {}
         with self._engine.translate_errors("looking for an image of the build"):
             document = self._engine.client().inspect_image(image)  # type: ignore[no-untyped-call]
@@ -177,7 +213,7 @@ class Workbench:
         """
 
         def copy() -> str:
-            if self._engine.traits.podman and image != parser.SCRATCH:
+            if self._engine.traits.podman and image != dockerfile.SCRATCH:
                 plain = self._strip_hidden_triggers(image)
             else:
                 plain = self._strip_triggers(image) if self.fetch_config(image).get("OnBuild") else image
@@ -238,7 +274,8 @@ class Workbench:
             IGNORED: f"{GENERATED_DOCKERFILE}\n{IGNORED}\n".encode(),
         }
         return self._build_archive(
-            _abort_on_refusal(self._context.archive(own, parser.list_context_sources(text))), cached=cached
+            _abort_on_refusal(self._context.archive(own, dockerfile.list_context_sources(text))),
+            cached=cached,
         )
 
     def _build_archive(self, archive: Iterator[bytes], *, cached: bool) -> str:

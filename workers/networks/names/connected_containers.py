@@ -12,9 +12,8 @@ from pydantic import ValidationError
 
 from deployments.networks.rules.wire import DOMAIN, Name
 from workers.docker.engine import Engine
-from workers.docker.rules.container import HELPER_EXECUTOR
+from workers.docker.rules.container import HELPER_EXECUTOR, KEY, RESOLVER
 from workers.docker.rules.documents import EndpointSettings, ListedContainer
-from workers.docker.rules.endpoint import KEY, RESOLVER
 from workers.executors.base import EXECUTOR, LABEL
 from workers.networks.names.deployment_bridges import Bridge
 

@@ -17,7 +17,7 @@ from workers.docker.engine import Engine, describe_api_error
 from workers.docker.rules import documents
 from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.networks.bridges import NETWORK, RANGE, SUBNET_TAKEN, NetworkPool, format_network_name
-from workers.networks.names import routes
+from workers.networks.names import subnets
 from workers.networks.names.duplicate_networks import deduplicate_network
 from workers.networks.names.subnets import list_network_subnets
 
@@ -145,16 +145,16 @@ class Bridges:
     def _list_overlapping(self, bridge: Bridge, network: Network, *, guest: bool) -> list[EngineNetwork]:
         """Return the engine's other networks in the subnet. ExecutorError if the machine cannot do without that."""
         subnet = IPv4Network(network.subnet)
-        if guest and (reason := routes.describe_guest_subnet_problem(subnet)):
+        if guest and (reason := subnets.describe_guest_subnet_problem(subnet)):
             raise _build_subnet_error(network, reason)
         engine_networks = self._engine.client().networks()
         if any(engine_network["Name"] == bridge.name for engine_network in engine_networks):
             return []
         with self._networks.block_creation():
-            needed = routes.list_host_networks() if self._engine.is_local else ()
+            needed = subnets.list_host_networks() if self._engine.is_local else ()
         # The second list has a bridge that came while the routes were read, the first one a bridge that went.
         engine_networks, before = self._engine.client().networks(), engine_networks
-        if route := routes.find_route_conflict(
+        if route := subnets.find_route_conflict(
             subnet,
             needed,
             (

@@ -9,14 +9,19 @@ from docker.errors import NotFound
 
 from workers.docker.engine import Engine
 from workers.docker.rules import state
+from workers.docker.rules.container import KEY, Endpoint, expand_dns_aliases
 from workers.docker.rules.documents import ListedContainer, Network
-from workers.docker.rules.endpoint import KEY, Endpoint, expand_dns_aliases
 from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.networks.bridges import RANGE
 from workers.networks.names.deployment_bridges import Bridge
 from workers.networks.names.duplicate_networks import inspect_network_by_name
-from workers.networks.names.machine_shares import MachineShareStore, SegmentShare
-from workers.networks.names.pools import AddressAssignment, AddressPool, AddressPools
+from workers.networks.names.pools import (
+    AddressAssignment,
+    AddressPool,
+    AddressPools,
+    MachineShareStore,
+    SegmentShare,
+)
 from workers.networks.names.subnets import list_network_subnets, split_subnet
 
 # Running load balancers have this label.

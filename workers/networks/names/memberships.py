@@ -1,13 +1,19 @@
-"""Makes this machine a member of a deployment's network over several machines, and reports what it has there.
+"""Makes this machine a member of a deployment's network across machines, and leads DNS lookups to its router.
 
 `join` compares the plan with the engine and never asks what has happened, so each call also mends.
+
+A container that starts beside a router has it as its first name server, and the engine asks there for each name that it
+does not know. The name servers of a running container cannot change, so rules in its namespace translate their address.
 """
 
 import hashlib
+import logging
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
+from functools import partial
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 from typing import Final
@@ -20,16 +26,19 @@ from workers.docker.engine import Engine
 from workers.docker.rules import documents
 from workers.executors.base import Cause, ExecutorError, NetworkMembership
 from workers.firewall.firewall import Firewall
-from workers.networks.names import lookups, routes
+from workers.networks.names import subnets as routes
 from workers.networks.names.connected_containers import ConnectedContainer, ConnectedContainers
 from workers.networks.names.deployment_bridges import Bridge, Bridges
 from workers.networks.names.endpoints import Endpoints
-from workers.networks.names.machine_shares import MachineShare, MachineShareStore, SegmentShare
+from workers.networks.names.pools import MachineShare, MachineShareStore, SegmentShare
 from workers.networks.names.subnets import list_network_subnets, require_private_pool
-from workers.networks.names.tool import NetlinkTool
+from workers.networks.names.tool import NetlinkTool, NetlinkToolError
 from workers.networks.router.routers import Routers
 
 TOO_OLD: Final = "its network has no fixed addresses until the deployment has been stopped once"
+
+logger = logging.getLogger(__name__)
+AT_ONCE: Final = 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -297,7 +306,7 @@ class Memberships:
             self._leave(deployment_id, snapshot)
         else:
             routers = {key: str(segment_share.share.router) for key, segment_share in places.items()}
-            led = lookups.redirect_lookups(self._tool, deployment_id, snapshot.residents, routers, part.led)
+            led = redirect_lookups(self._tool, deployment_id, snapshot.residents, routers, part.led)
             self._store(deployment_id, led=led)
         return report
 
@@ -321,7 +330,7 @@ class Memberships:
     def _leave(self, deployment_id: str, snapshot: NetworkSnapshot) -> None:
         part = self._store(deployment_id, left=True)
         places = snapshot.filter_matching_shares(part.places)
-        if places and any(map(lookups.needs_router, snapshot.residents)):
+        if places and any(map(needs_router, snapshot.residents)):
             bridges = {key: snapshot.bridges[key].name for key in places}
             self._routers.apply(
                 deployment_id,
@@ -334,7 +343,7 @@ class Memberships:
             )
         else:
             self._routers.remove(deployment_id)
-        led = lookups.redirect_lookups(self._tool, deployment_id, snapshot.residents, {}, part.led)
+        led = redirect_lookups(self._tool, deployment_id, snapshot.residents, {}, part.led)
         if any(resident.resolver for resident in snapshot.residents):
             self._store(deployment_id, led=led)  # a restart of such a container undoes its detour
         else:
@@ -391,3 +400,63 @@ def _read_machine_id() -> str:
     with suppress(OSError):
         return Path("/etc/machine-id").read_text()
     return ""
+
+
+@dataclass(frozen=True, slots=True)
+class DnsRedirect:
+    """Lookups go to `server` `instead_of` one name server, or else of all. Without a `server` there is no detour."""
+
+    server: str = ""
+    instead_of: str = ""
+
+
+def choose_dns_redirect(resident: ConnectedContainer, routers: Mapping[str, str]) -> DnsRedirect:
+    """Return what a container needs. `routers` has the router's address in each segment, and is empty without one."""
+    near = [routers[key] for key in resident.addresses if key in routers]
+    if resident.resolver in near:
+        return DnsRedirect()
+    # The machine's own name servers follow the router.
+    others = near or resident.servers[1:]
+    return DnsRedirect(others[0], resident.resolver) if others else DnsRedirect()
+
+
+def needs_router(resident: ConnectedContainer) -> bool:
+    """Say whether a running container knows no other name server than the router."""
+    return resident.uses_default_dns and resident.servers == (resident.resolver,)
+
+
+def redirect_lookups(
+    tool: NetlinkTool,
+    deployment_id: str,
+    residents: Iterable[ConnectedContainer],
+    routers: Mapping[str, str],
+    redirected: Mapping[str, str],
+) -> dict[str, str]:
+    """Give each container the detour that it needs.
+
+    `redirected` and the result say which ones have one, by their ids.
+    """
+    dns_clients = [resident for resident in residents if resident.uses_default_dns]
+    with ThreadPoolExecutor(AT_ONCE) as pool:
+        marks = pool.map(partial(_redirect_container, tool, deployment_id, routers, redirected), dns_clients)
+        return {resident.id: mark for resident, mark in zip(dns_clients, marks, strict=True) if mark}
+
+
+def _redirect_container(
+    tool: NetlinkTool,
+    deployment_id: str,
+    routers: Mapping[str, str],
+    redirected: Mapping[str, str],
+    resident: ConnectedContainer,
+) -> str:
+    redirect, before = choose_dns_redirect(resident, routers), redirected.get(resident.id, "")
+    mark = f"{redirect.server} {resident.stamp}" if redirect.server else ""
+    if mark == before:
+        return mark
+    try:
+        tool.run_in_sidecar(deployment_id, resident.id, ("look_up", redirect.server, redirect.instead_of))
+    except ExecutorError as error:
+        logger.warning("leading the lookups of the container %s: %s", resident.id[:12], error.detail)
+        if not isinstance(error, NetlinkToolError):
+            return before  # the container has ended, or the next turn tries again
+    return mark

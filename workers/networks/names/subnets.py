@@ -1,4 +1,4 @@
-"""Chooses the subnet of a new network. Only in a subnet that the node has named may it choose the addresses, too.
+"""Chooses the subnet of a new network, and checks a subnet that an ensemble names against the machine's routes.
 
 A subnet comes by chance from the private pool, so that it is likely to be free on a machine that joins later. Where the
 pool is used up or the machine needs it, the engine's ranges serve. The engine tells them only by creating a network. So
@@ -6,11 +6,14 @@ the node lets it choose one range, and divides that among many networks.
 """
 
 import os
+import re
 import secrets
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import lru_cache
-from ipaddress import IPv4Network
+from ipaddress import IPv4Address, IPv4Network
+from pathlib import Path
+from typing import Final
 
 import psutil
 from docker.errors import APIError, NotFound
@@ -23,6 +26,16 @@ from workers.executors.base import Cause, ExecutorError
 POOL_VARIABLE = "DMS_DOCKER_SUBNETS"
 POOL_DEFAULT = "10.213.0.0/16"
 POOL_PREFIX = 24
+
+
+# Unlike /proc/net/route, it has all tables. A VPN often keeps its routes in one of its own.
+TABLES: Final = Path("/proc/net/fib_trie")
+RESOLVERS: Final = (Path("/etc/resolv.conf"), Path("/run/systemd/resolve/resolv.conf"))
+# A wider route is a way out, such as the two halves with which a VPN covers the default route.
+WIDEST: Final = 8
+_ADDRESS = r"\d{1,3}(?:\.\d{1,3}){3}"
+_LEAF = re.compile(rf"\|-- ({_ADDRESS})\n((?: +/\d+ .*\n?)+)")
+_SERVER = re.compile(rf"^nameserver\s+({_ADDRESS})\s*$", re.MULTILINE)
 
 
 @lru_cache(maxsize=4_096)
@@ -137,3 +150,57 @@ def list_interface_subnets() -> list[IPv4Network]:
         for entry in entries
         if entry.family.name == "AF_INET" and entry.netmask
     ]
+
+
+def parse_routing_tables(tables: str) -> list[IPv4Network]:
+    """Return the destinations in the kernel's listing of its routing tables, except for the ways out."""
+    return [
+        parse_ipv4_network(f"{address}/{prefix}")
+        for address, routes in _LEAF.findall(tables)
+        for prefix in re.findall(r"/(\d+) ", routes)
+        if int(prefix) >= WIDEST
+    ]
+
+
+def list_host_networks() -> list[IPv4Network]:
+    """Return the addresses that this machine is known to need: its links, its routes and its name servers."""
+    networks = list_interface_subnets()
+    with suppress(OSError):
+        networks += parse_routing_tables(TABLES.read_text())
+    return [*networks, *map(IPv4Network, read_name_servers())]
+
+
+def read_name_servers() -> list[IPv4Address]:
+    """Return the machine's name servers, and those that its local one asks."""
+    servers: list[IPv4Address] = []
+    for file in RESOLVERS:
+        with suppress(OSError, ValueError):
+            servers += map(IPv4Address, _SERVER.findall(file.read_text()))
+    return list(dict.fromkeys(servers))
+
+
+def find_route_conflict(
+    subnet: IPv4Network, needed: Iterable[IPv4Network], engine_subnets: Iterable[IPv4Network]
+) -> IPv4Network | None:
+    """Return a range of the machine that the subnet overlaps.
+
+    The routes of the `engine_subnets` networks do not count.
+    """
+    bridges = list(engine_subnets)
+    return next(
+        (route for route in needed if route.overlaps(subnet) and not any(map(route.subnet_of, bridges))), None
+    )
+
+
+def describe_guest_subnet_problem(subnet: IPv4Network) -> str:
+    """Return why another site may not choose the subnet, or "".
+
+    The machine cannot know which private addresses lie behind its default route. Its owner can.
+    """
+    pool = get_fallback_pool()
+    if subnet.subnet_of(pool) and subnet.prefixlen >= POOL_PREFIX:
+        return ""
+    return (
+        f"other sites may choose only a /{POOL_PREFIX} or less within {pool}, "
+        f"which is this machine's {POOL_VARIABLE}"
+    )

@@ -14,10 +14,9 @@ from capabilities.rules.backoff import compute_backoff_s
 from capabilities.rules.file_locks import hold_file_lock
 from deployments.ensemble.workload.options import NO_NETWORK
 from workers.docker.engine import Engine
+from workers.docker.rules.confinement import ALL, NO_NEW, drop_unsupported_limits
 from workers.docker.rules.container import CONTAINER_NETWORK_PREFIX
 from workers.docker.rules.documents import HostConfig, NewContainer
-from workers.docker.rules.limits import drop_unsupported_limits
-from workers.docker.rules.rights import ALL, NO_NEW
 from workers.docker.starting.volumes import create_temporary_container
 from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.images import base

@@ -17,11 +17,10 @@ from capabilities.config.numbers import NUMBERS
 from workers.docker.engine import Engine, build_unreachable_error, describe_api_error
 from workers.docker.hijack import open_hijacked_stream
 from workers.docker.rules import documents
+from workers.docker.rules.confinement import ALL, NO_NEW, drop_unsupported_limits
 from workers.docker.rules.documents import EndpointSettings, HostConfig, NewContainer
-from workers.docker.rules.limits import drop_unsupported_limits
-from workers.docker.rules.rights import ALL, NO_NEW
 from workers.executors.base import EXECUTOR, LABEL
-from workers.images.programs import ProgramImage, find_host_program
+from workers.images.base import ProgramImage, find_host_program
 from workers.networks.names.duplicate_networks import deduplicate_network, remove_networks_by_name
 from workers.networks.names.subnets import (
     POOL_PREFIX,

@@ -1,12 +1,20 @@
-"""Keeps one router for each deployment whose private network reaches beyond this machine."""
+"""Keeps one router, with a stable key and UDP port, for each private network that reaches beyond this machine."""
 
+import base64
+import hashlib
+import json
+import os
+import random
+import re
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field, replace
 from functools import partial
 from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Final
 
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from docker.errors import APIError, DockerException
 
 from capabilities.rules.file_locks import hold_file_lock
@@ -14,7 +22,7 @@ from deployments.networks.rules.wire import Endpoint, NetworkPlan, Report
 from workers.docker.engine import Engine
 from workers.executors.base import EXECUTOR, LABEL, Cause, ExecutorError
 from workers.images import base
-from workers.images.programs import find_host_program
+from workers.images.base import find_host_program
 from workers.networks.router.container import (
     IMAGE,
     ROUTER,
@@ -24,12 +32,6 @@ from workers.networks.router.container import (
     RouterContainer,
     UplinkNetwork,
 )
-from workers.networks.router.keys import (
-    PORTS_VARIABLE,
-    RouterIdentity,
-    RouterIdentityStore,
-    read_router_port_range,
-)
 from workers.networks.rules import settings
 from workers.networks.rules.layout import (
     UNROUTABLE,
@@ -38,7 +40,7 @@ from workers.networks.rules.layout import (
     is_in_networks,
     select_usable_shares,
 )
-from workers.networks.rules.names import SegmentsByAddress
+from workers.networks.rules.settings import SegmentsByAddress
 
 KERNEL_MODULE: Final = Path("/sys/module/wireguard")
 PORT_TRIES: Final = 8
@@ -46,6 +48,73 @@ PORT_TRIES: Final = 8
 HOSTS_MAX: Final = 5
 # Routers share their locks, so that no file stays behind for each of them.
 LOCK_DIGITS: Final = 1
+
+PORTS_VARIABLE: Final = "DMS_ROUTER_PORTS"
+# The ports that instances get by default begin above these.
+PORTS_DEFAULT: Final = "15000-15999"
+PORT_MIN, PORT_MAX = 1024, 65535
+
+
+@dataclass(frozen=True)
+class RouterIdentity:
+    """A router as the other members know it."""
+
+    deployment_id: str
+    port: int
+    private_key: str = field(repr=False)
+
+    @property
+    def public_key(self) -> str:
+        """The key as WireGuard writes it."""
+        private = X25519PrivateKey.from_private_bytes(base64.b64decode(self.private_key))
+        return base64.b64encode(private.public_key().public_bytes_raw()).decode()
+
+
+class RouterIdentityStore:
+    """The identities of a node's routers, each in a file that only the site's user can read."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+
+    def load_or_generate(self, deployment_id: str) -> RouterIdentity:
+        """Return the stored identity of the deployment's router, or a new one without a port."""
+        identity = _read(self._file(deployment_id))
+        if identity is None:
+            private_key = base64.b64encode(X25519PrivateKey.generate().private_bytes_raw()).decode()
+            identity = RouterIdentity(deployment_id, 0, private_key)
+        return identity
+
+    def list_candidate_ports(self, identity: RouterIdentity) -> list[int]:
+        """Return the ports to try for a router: its own one first, and none of another router."""
+        allowed = read_router_port_range()
+        free = list(set(allowed) - {stored.port for stored in self.all()})
+        random.shuffle(free)
+        return [identity.port, *free] if identity.port in allowed else free
+
+    def save(self, identity: RouterIdentity) -> None:
+        """Store an identity."""
+        file = self._file(identity.deployment_id)
+        try:
+            self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+            temporary = file.with_suffix(".new")
+            temporary.touch(mode=0o600)
+            temporary.write_text(json.dumps(asdict(identity)))
+            temporary.replace(file)
+        except OSError as error:
+            detail = f"the machine could not store the key of a router: {error}"
+            raise ExecutorError(Cause.START_FAILED, detail, transient=True) from error
+
+    def drop(self, deployment_id: str) -> None:
+        """Delete the key of the deployment's router."""
+        for suffix in (".json", ".new"):
+            self._file(deployment_id).with_suffix(suffix).unlink(missing_ok=True)
+
+    def all(self) -> list[RouterIdentity]:
+        """Return the stored identities."""
+        return [identity for file in self._folder.glob("*.json") if (identity := _read(file))]
+
+    def _file(self, deployment_id: str) -> Path:
+        return self._folder / f"{hashlib.sha256(deployment_id.encode()).hexdigest()[:20]}.json"
 
 
 class RouterUnsupportedError(Exception):
@@ -247,3 +316,23 @@ def _build_ended_error() -> ExecutorError:
     return ExecutorError(
         Cause.START_FAILED, "the deployment's router has ended or does not answer", transient=True
     )
+
+
+def read_router_port_range() -> range:
+    """Return the UDP ports that the owner leaves to routers. ValueError says what is wrong with the variable."""
+    text = os.environ.get(PORTS_VARIABLE, "").strip() or PORTS_DEFAULT
+    match = re.fullmatch(r"([0-9]{1,5})(?:-([0-9]{1,5}))?", text)
+    first, last = (int(match[1]), int(match[2] or match[1])) if match else (0, 0)
+    if not PORT_MIN <= first <= last <= PORT_MAX:
+        raise ValueError(
+            f"{PORTS_VARIABLE} is {text[:40]!r}; give ports from {PORT_MIN} to {PORT_MAX}, such as {PORTS_DEFAULT}"
+        )
+    return range(first, last + 1)
+
+
+def _read(file: Path) -> RouterIdentity | None:
+    """Return the identity in a file; None if it is missing or damaged."""
+    with suppress(FileNotFoundError, ValueError, TypeError):
+        identity = RouterIdentity(**json.loads(file.read_text()))
+        return identity if identity.public_key else None
+    return None

@@ -22,12 +22,12 @@ from capabilities.rules.refusal import Refusal
 from node.actors.rules.handle import ROOT_INBOX
 from node.p2p.buckets import KeyedTokenBuckets
 from node.peers.rules.delivery import RefusedThere, Unreachable
-from workers.p2p.loop.failures import LIBP2P_ERRORS, build_unreachable_error
 from workers.p2p.loop.host import HostComponents
 from workers.p2p.loop.limits import MessageMemory
 from workers.p2p.loop.links import LinkManager
 from workers.p2p.loop.outside import SiteCallbacks, SiteResponse
-from workers.p2p.rules.framing import FrameError, FrameTooLargeError, prefix_with_length, read_prefixed_frame
+from workers.p2p.loop.streams import LIBP2P_ERRORS, build_unreachable_error
+from workers.p2p.rules import FrameError, FrameTooLargeError, prefix_with_length, read_prefixed_frame
 
 logger = logging.getLogger(__name__)
 PROBLEM_MAX_BYTES = 65_536

@@ -1,24 +1,36 @@
-"""Connects the libp2p host to peers.
+"""Connects the libp2p host to peers: resolves their names, and dials them with time limits and backoff.
 
 After a failure the library refuses to dial a peer for a minute (its negative cache). When it dials several addresses
 itself, it waits a quarter of a second even if the first one answers. So this module dials them one by one.
+
+A /dnsaddr name lists complete addresses, for any number of peers and transports.
+
+On a busy machine answers may have arrived but wait to be read. A host that takes this for silence closes good
+connections and dials them again, which needs even more processor time.
 """
 
 import contextlib
 import functools
 import logging
-from collections.abc import Sequence
+import math
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Final, Protocol
 
 import multiaddr
 import trio
 from libp2p.network.config import RetryConfig
 from libp2p.peer.id import ID
+from multiaddr import Multiaddr
+from multiaddr.exceptions import ResolutionError
 
 from capabilities.config.numbers import NUMBERS
-from workers.p2p.loop.backoff import Backoff
-from workers.p2p.loop.failures import (
+from capabilities.rules.backoff import compute_backoff_s
+from capabilities.rules.refusal import Refusal
+from node.peers.rules.multiaddr import multiaddr_check
+from workers.p2p.loop.host import HostComponents
+from workers.p2p.loop.streams import (
     LIBP2P_ERRORS,
     SILENT,
     build_unreachable_error,
@@ -26,9 +38,6 @@ from workers.p2p.loop.failures import (
     classify_dial_failure,
     format_error_chain,
 )
-from workers.p2p.loop.host import HostComponents
-from workers.p2p.loop.names import resolve_dial_addresses
-from workers.p2p.loop.timeouts import LoadAwareTimeouts
 
 logger = logging.getLogger(__name__)
 ADDRESS_TTL_S = 3_600
@@ -36,6 +45,74 @@ ADDRESS_TTL_S = 3_600
 EXPLAIN_PART = 0.25
 # Return a peer by its name. Each message needs this, and decoding base58 takes as long as sending one.
 parse_peer_id = functools.lru_cache(NUMBERS.score_peers_max)(ID.from_string)
+
+STEP_S: Final = 0.25
+LATE_S: Final = 0.05
+# Between a question and its answer the loop takes at least this many turns, each as late as this task's.
+TURNS: Final = 5
+LONGEST: Final = 10.0
+
+
+class LoadAwareTimeouts:
+    """Extends time limits by the time in which this host did not run, which `run` measures."""
+
+    def __init__(self) -> None:
+        # The latest deadline of each scope.
+        self._waiting: dict[trio.CancelScope, float] = {}
+        self._late_at = -math.inf
+
+    @contextmanager
+    def move_on_after(self, seconds: float) -> Iterator[trio.CancelScope]:
+        """Cancel the block after this many seconds of the host's own time, or `LONGEST` times as many in all."""
+        with trio.move_on_after(seconds) as scope:
+            self._waiting[scope] = trio.current_time() + LONGEST * seconds
+            try:
+                yield scope
+            finally:
+                del self._waiting[scope]
+
+    @contextmanager
+    def fail_after(self, seconds: float) -> Iterator[trio.CancelScope]:
+        """Do the same as `move_on_after`, and raise TooSlowError after a cancellation."""
+        with self.move_on_after(seconds) as scope:
+            yield scope
+        if scope.cancelled_caught:
+            raise trio.TooSlowError
+
+    def was_late_within(self, seconds: float = STEP_S) -> bool:
+        """Say whether this host was too busy in the last seconds: then the silence of a peer proves nothing."""
+        return trio.current_time() - self._late_at < seconds
+
+    async def run(self) -> None:
+        """Measure, for ever, how late this task gets its turn: the others wait as long."""
+        while True:
+            due = trio.current_time() + STEP_S
+            await trio.sleep_until(due)
+            late_s = trio.current_time() - due
+            if late_s > LATE_S:
+                self._late_at = trio.current_time()
+            for scope, last in self._waiting.items():
+                scope.deadline = min(last, scope.deadline + min(STEP_S + late_s, TURNS * late_s))
+
+
+@dataclass(slots=True)
+class Backoff:
+    """Growing pauses between tries, which a random `fraction` from 0 to 1 makes uneven."""
+
+    first_s: float
+    most_s: float
+    failed: int = 0
+    due_at: float = 0.0
+
+    def record_failure(self, now: float, fraction: float) -> None:
+        """Record a failed try and set the time of the next one."""
+        pause_s = compute_backoff_s(self.failed, self.first_s, self.most_s)
+        self.failed += 1
+        self.due_at = now + pause_s * (0.5 + fraction / 2)
+
+    def reset(self) -> None:
+        """Reset the pause."""
+        self.failed, self.due_at = 0, 0.0
 
 
 @dataclass(slots=True)
@@ -199,3 +276,41 @@ class Dialer:
                 return []
             return [str(address).partition("/p2p/")[0] for address in peer_info.addrs] if peer_info else []
         return []
+
+
+class Resolver(Protocol):
+    """Resolves names: the library's resolver, or another one in its place."""
+
+    async def resolve(self, maddr: Multiaddr, options: dict[str, object] | None = None) -> list[Multiaddr]:
+        """Return the addresses behind a multiaddr that begins with a name; only those of its peer, if it names one."""
+
+
+async def resolve_dial_addresses(resolver: Resolver, address: str, peer_id: str) -> list[Multiaddr]:
+    """Return the addresses to dial for an address without its /p2p/, TCP first; ResolutionError when there are none."""
+    if not address.startswith("/dns"):
+        return [Multiaddr(address)]
+    # After a timeout the resolver returns None.
+    records = await resolver.resolve(Multiaddr(f"{address}/p2p/{peer_id}")) or []
+    dialable: list[str] = []
+    for record in records:
+        targets = [record]
+        if address.startswith("/dnsaddr/") and str(record).startswith("/dns/"):
+            # The library resolves listed dns4 and dns6 names, but not these.
+            with contextlib.suppress(ResolutionError):
+                targets = await resolver.resolve(record)
+        dialable += [str(target).partition("/p2p/")[0] for target in targets if _is_dialable(str(target))]
+    if not dialable:
+        raise ResolutionError(f"no address that can be dialled is known for {address}")
+    # The owner of the name may list hundreds of addresses, also of other hosts.
+    chosen = sorted(dict.fromkeys(dialable), key=lambda candidate: "/udp/" in candidate)[
+        : NUMBERS.peer_addresses_max
+    ]
+    return [Multiaddr(candidate) for candidate in chosen]
+
+
+def _is_dialable(address: str) -> bool:
+    """Say whether this host supports the transport of an address, which must not begin with a name."""
+    try:
+        return multiaddr_check(address).startswith("/ip")
+    except Refusal:
+        return False

@@ -1,4 +1,4 @@
-"""Gossip: this host paces the messages that it publishes, and judges received ones before it passes them on.
+"""Gossip: paces published messages, validates received ones, and stores the scores and bans of peers.
 
 The library's queues for each subscription and each peer hold `p2p_queue_max` messages, and drop the rest silently. So
 they must stay short.
@@ -6,6 +6,7 @@ they must stay short.
 
 import contextlib
 import functools
+import json
 import logging
 import time
 from collections import Counter, deque
@@ -18,16 +19,26 @@ from libp2p.peer.peerstore import PeerStoreError
 lazy from libp2p.peer.id import ID
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.rules.atomic_files import PRIVATE, write_atomically
 from capabilities.rules.refusal import Refusal
-from node.p2p.admission import REVOCATION, TOPICS, AdmissionLimits, GossipAdmission, GossipVerdict
+from capabilities.rules.times import NS
+from capabilities.token.rules.chains import ChainCache, implies, verify_token
+from capabilities.token.rules.tokens import TokenError, TokenList
+from node.actors.rules.envelope import Envelope, EnvelopeError
+from node.p2p.admission import (
+    REVOCATION,
+    TOPICS,
+    AdmissionLimits,
+    BroadcastHeader,
+    GossipAdmission,
+    GossipVerdict,
+)
 from node.p2p.buckets import TokenBucket
 from node.p2p.scores import WEIGHTS, PeerScore, PeerScores, ScoreEvent, compute_total_score
 from workers.p2p.loop.actor_protocol import format_inbox_protocol
-from workers.p2p.loop.broadcast_envelopes import BroadcastInspector
-from workers.p2p.loop.failures import LIBP2P_ERRORS
 from workers.p2p.loop.host import HostComponents
 from workers.p2p.loop.outside import SiteCallbacks
-from workers.p2p.loop.storage import load_peer_scores, save_peer_scores
+from workers.p2p.loop.streams import LIBP2P_ERRORS
 
 logger = logging.getLogger(__name__)
 # Messages of one topic that wait for the site. Beyond that, new ones replace the oldest, which are counted.
@@ -37,6 +48,76 @@ THREADS = 4
 # For this long a peer's total score is kept if nothing new counts. It fades by about one percent in that time.
 POINTS_KEPT_S = 5.0
 BACKLOG_POLL_S = 0.1
+FORMAT_VERSION = 1
+
+
+class BroadcastInspector:
+    """Reads one message after the other, and keeps the last one for further questions about it."""
+
+    def __init__(self) -> None:
+        self._last: tuple[bytes, Envelope] | None = None
+        # The same revocation arrives in messages of several sites.
+        self._revocations = ChainCache(NUMBERS.gossip_revocations_kept)
+
+    def read(self, data: bytes) -> BroadcastHeader:
+        """Return the broadcast in `data`; ValueError when it is not one."""
+        envelope = Envelope.parse(data)
+        if not envelope.broadcast:
+            raise ValueError("it is not a broadcast")
+        self._last = (data, envelope)
+        return BroadcastHeader(envelope.sender.id_did, envelope.topic, envelope.expires_ns / NS)
+
+    def describe_missing_capability(self, data: bytes, header: BroadcastHeader) -> str:
+        """Return why no token allows this broadcast; empty when one does. Signatures are checked later."""
+        envelope = self._parse_cached(data)
+        try:
+            tokens = TokenList.parse(envelope.capabilities).tokens
+        except TokenError as error:
+            return error.detail
+        for token in tokens:
+            if token.subject != header.author or token.action == "revoke":
+                continue
+            if any(implies(topic, header.topic) for topic in token.topics) and any(
+                implies(path, envelope.behavior) for path in token.capabilities
+            ):
+                return ""
+        return (
+            f"no token lets {header.author[:100]} broadcast {envelope.behavior[:100]} on {header.topic[:100]}"
+        )
+
+    def has_valid_signature(self, data: bytes, header: BroadcastHeader) -> bool:
+        """Say whether the author has signed the envelope."""
+        try:
+            self._parse_cached(data).verify()
+        except EnvelopeError:
+            return False
+        return True
+
+    def describe_invalid_content(self, data: bytes, header: BroadcastHeader) -> str:
+        """Return what is wrong with the revocations in a message, such as a false signature; else an empty text."""
+        if header.topic != REVOCATION:
+            return ""
+        now_ns = time.time_ns()
+        try:
+            payload: Any = self._parse_cached(data).payload()
+            tokens = TokenList.from_document(
+                payload.get("Token") if isinstance(payload, dict) else None
+            ).tokens
+            if len(tokens) > NUMBERS.gossip_revocations_max:
+                return f"{len(tokens)} revocations, at most {NUMBERS.gossip_revocations_max} in one message"
+            for token in tokens:
+                if token.action != "revoke":
+                    return f"{token.key} is a {token.action} token, not a revocation"
+                if token.expires_ns >= now_ns:
+                    verify_token(token, now_ns=now_ns, cache=self._revocations)
+        except Refusal as error:
+            return error.detail
+        return ""
+
+    def _parse_cached(self, data: bytes) -> Envelope:
+        if self._last is not None and self._last[0] is data:
+            return self._last[1]
+        return Envelope.parse(data)
 
 
 class TopicQueues:
@@ -247,3 +328,48 @@ class Gossip:
 
 def _parse_peer_id(raw: bytes) -> Any:
     return ID(raw)
+
+
+def load_peer_scores(path: Path) -> list[PeerScore]:
+    """Return the stored scores; none when there is no readable file."""
+    try:
+        document = json.loads(path.read_bytes())
+        return [_parse_score(row) for row in document["scores"]] if document["form"] == FORMAT_VERSION else []
+    except FileNotFoundError:
+        return []
+    except (OSError, ValueError, KeyError, TypeError) as error:
+        logger.warning("the scores in %s cannot be read, and begin anew: %s", path, error)
+        return []
+
+
+def save_peer_scores(path: Path, rows: list[PeerScore]) -> None:
+    """Store the scores. A failure is logged, and the next change tries again."""
+    documents = [
+        {
+            "peer": row.peer,
+            "at": row.at,
+            "counts": {deed.value: count for deed, count in row.counts.items()},
+            "bans": row.bans,
+            "banned_until": row.banned_until,
+            "ban_reason": row.ban_reason,
+        }
+        for row in rows
+    ]
+    try:
+        write_atomically(path, json.dumps({"form": FORMAT_VERSION, "scores": documents}), mode=PRIVATE)
+    except OSError as error:
+        logger.warning("the scores cannot be kept in %s: %s", path, error)
+
+
+def _parse_score(row: dict[str, object]) -> PeerScore:
+    counts = row["counts"]
+    if not isinstance(counts, dict):
+        raise TypeError("counts are no mapping")
+    return PeerScore(
+        str(row["peer"]),
+        float(str(row["at"])),
+        {ScoreEvent(deed): float(count) for deed, count in counts.items()},
+        int(str(row["bans"])),
+        float(str(row["banned_until"])),
+        str(row["ban_reason"]),
+    )

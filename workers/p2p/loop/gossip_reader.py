@@ -23,8 +23,8 @@ from libp2p.utils.varint import read_varint_prefixed_bytes_limited
 
 from capabilities.config.numbers import NUMBERS
 from node.p2p.buckets import TokenBucket
-from workers.p2p.loop.failures import LIBP2P_ERRORS, is_protocol_unsupported
-from workers.p2p.rules.framing import ReadAhead
+from workers.p2p.loop.streams import LIBP2P_ERRORS, is_protocol_unsupported
+from workers.p2p.rules import ReadAhead
 
 logger = logging.getLogger(__name__)
 # The cost of a packet that only says which messages a peer does not need (IDONTWANT): one follows each message.

@@ -1,4 +1,4 @@
-"""The library's host, gossip and DHT, configured for this network.
+"""The library's host, gossip router, DHT and protocol negotiation, configured for this network.
 
 These settings differ from the library's defaults:
 
@@ -8,6 +8,10 @@ These settings differ from the library's defaults:
 * The window of a stream stays small: one stream that nobody reads must not fill the memory of its connection.
 * The library's own search for connections is off: `links.py` knows which sites matter.
 * Peers may open half of the connections. The library reserves some for this host only together with that search.
+
+It waits for the peer's greeting before it names the protocol. The specification allows sending both at once:
+
+https://github.com/libp2p/specs/blob/master/connections/README.md#multistream-select
 """
 
 import contextlib
@@ -22,8 +26,11 @@ from libp2p import new_host
 from libp2p.crypto.ed25519 import create_new_key_pair
 from libp2p.crypto.x25519 import create_new_key_pair as create_new_x25519_key_pair
 from libp2p.network.config import ConnectionConfig
+from libp2p.protocol_muxer.exceptions import MultiselectCommunicatorError
+from libp2p.protocol_muxer.multiselect_client import MULTISELECT_PROTOCOL_ID, MultiselectClient
+from libp2p.protocol_muxer.multiselect_communicator import MultiselectCommunicator
 from libp2p.pubsub import pubsub as pubsub_library
-from libp2p.pubsub.gossipsub import PROTOCOL_ID, PROTOCOL_ID_V11, PROTOCOL_ID_V12
+from libp2p.pubsub.gossipsub import PROTOCOL_ID, PROTOCOL_ID_V11, PROTOCOL_ID_V12, GossipSub
 from libp2p.pubsub.rpc_queue import RpcQueue
 from libp2p.pubsub.score import ScoreParams
 from libp2p.rcmgr import ResourceLimits, new_resource_manager
@@ -34,21 +41,22 @@ from libp2p.stream_muxer import muxer_multistream
 from libp2p.stream_muxer.yamux import yamux as yamux_library
 from libp2p.stream_muxer.yamux.yamux import PROTOCOL_ID as YAMUX
 from libp2p.stream_muxer.yamux.yamux import Yamux
+from libp2p.utils.varint import encode_delim, read_delim
 
 from capabilities.config.numbers import NUMBERS
 from node.p2p.admission import TOPICS
 from workers.p2p.loop.dht import RoutingOnlyDht
 from workers.p2p.loop.gossip_reader import PacedPubsub
-from workers.p2p.loop.gossip_router import GossipRouter
 from workers.p2p.loop.limits import raise_connection_limit
-from workers.p2p.loop.negotiation import Negotiator
 from workers.p2p.loop.peer_limits import LimitedYamux, install_peer_limits, limit_inbound
-from workers.p2p.rules.settings import HostSettings
+from workers.p2p.rules import HostSettings
 
 HEARTBEAT_S = 1
 NEVER_S = 365 * 86_400.0
 # These libraries log the faults of peers as errors, although this host tries again.
 NOISY = ("libp2p", "aioquic", "quic", "zeroconf", "multiaddr")
+
+GREETING = MULTISELECT_PROTOCOL_ID.encode()
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,3 +147,54 @@ def silence_library_logs() -> None:
         logging.getLogger(name).setLevel(logging.CRITICAL)
     with contextlib.suppress(ValueError):
         logging.captureWarnings(capture=True)
+
+
+class GossipRouter(GossipSub):  # type: ignore[misc]  # the library's types are loose
+    """Tells its peers that it has a message already (IDONTWANT) only when the message is large.
+
+    https://github.com/libp2p/specs/blob/master/pubsub/gossipsub/gossipsub-v1.2.md
+
+    For a small one, the notice costs as much as the message itself, and goes to each peer.
+    """
+
+    async def emit_idontwant(self, msg_ids: list[bytes], *more: Any, **options: Any) -> None:
+        """Send the notice to a peer, unless all its messages are small."""
+        messages = (self.mcache.get(message_id) for message_id in msg_ids)
+        if any(
+            message is None or len(message.data) >= NUMBERS.p2p_gossip_large_bytes for message in messages
+        ):
+            await super().emit_idontwant(msg_ids, *more, **options)
+
+
+class Negotiator(MultiselectClient):  # type: ignore[misc]  # the library's types are loose
+    """The library's client, which greets together with its first proposal."""
+
+    async def select_one_of(self, protocols: Any, communicator: Any, *more: Any, **options: Any) -> Any:
+        """Return the first of the protocols that the peer speaks."""
+        greeted = MultiselectCommunicator(GreetingStream(communicator.read_writer))
+        return await super().select_one_of(protocols, greeted, *more, **options)
+
+    async def handshake(self, communicator: Any) -> None:
+        """Do nothing: `GreetingStream` exchanges the greetings."""
+
+
+class GreetingStream:
+    """A stream that puts the greeting in front of its first write, and takes the peer's before its first read."""
+
+    def __init__(self, stream: Any) -> None:
+        self._stream = stream
+        self._unsent: bytes = encode_delim(GREETING)
+        self._greeting_read = False
+
+    async def write(self, data: bytes) -> None:
+        """Send `data`."""
+        data, self._unsent = self._unsent + data, b""
+        await self._stream.write(data)
+
+    async def read(self, max_bytes: int) -> bytes:
+        """Return up to `max_bytes` bytes."""
+        if not self._greeting_read:
+            self._greeting_read = True
+            if await read_delim(self._stream) != GREETING:
+                raise MultiselectCommunicatorError("the peer does not speak multistream-select 1.0.0")
+        return bytes(await self._stream.read(max_bytes))

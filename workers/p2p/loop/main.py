@@ -1,8 +1,13 @@
-"""The trio loop: runs one libp2p host from start to end, and answers questions of the site's other processes."""
+"""The trio loop: runs one libp2p host, answers the site's other processes, and reports changes of its peers."""
 
+import functools
+import json
 import logging
+import os
+import socket
 import sys
-from collections.abc import Callable
+import time
+from collections.abc import Awaitable, Callable, Hashable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -13,11 +18,17 @@ from libp2p.tools.anyio_service import background_trio_service
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from node.peers.rules.delivery import Unreachable
 from node.peers.rules.multiaddr import extract_peer_id, multiaddr_check
-from workers.p2p.loop import control
+from workers.p2p.control import (
+    BODY_MAX_BYTES,
+    GRACE_S,
+    HEAD_MAX_BYTES,
+    encode_control_message,
+    serialize_failure,
+)
 from workers.p2p.loop.actor_protocol import ActorProtocol
 from workers.p2p.loop.broadcast_replies import ReplyCollector, ReplySender
-from workers.p2p.loop.changes import ChangeWatch
 from workers.p2p.loop.gossip import Gossip
 from workers.p2p.loop.host import HostComponents, build_host, silence_library_logs
 from workers.p2p.loop.links import LinkManager
@@ -28,10 +39,14 @@ from workers.p2p.loop.selectors import (
     build_score_rows,
     list_observed_addresses,
 )
-from workers.p2p.loop.streams import close_connections
-from workers.p2p.rules.settings import HostSettings
+from workers.p2p.loop.streams import LIBP2P_ERRORS, close_connections
+from workers.p2p.rules import FrameError, HostSettings, ReadAhead, read_prefixed_frame
 
 logger = logging.getLogger(__name__)
+RequestHandler = Callable[[dict[str, Any], bytes], Awaitable[tuple[dict[str, Any], bytes]]]
+BACKLOG = 64
+# Outcomes of gossip messages that say nothing new: they happen every few seconds.
+USUAL = frozenset({"published", "accept", "duplicate"})
 
 
 @dataclass(slots=True)
@@ -136,7 +151,7 @@ async def _run_host(
         # Whatever its settings say, the library would dial all peers that it has heard of when a connection ends.
         await parts.host.get_network().auto_connector.stop()
         await parts.pubsub.wait_until_ready()
-        await nursery.start(control.serve_control_socket, path, loop.handle_request)
+        await nursery.start(serve_control_socket, path, loop.handle_request)
         nursery.start_soon(parts.host.get_peerstore().start_cleanup_task, 60)
         nursery.start_soon(loop.gossip.run)
         addresses = list_addresses()
@@ -167,3 +182,92 @@ async def _watch_addresses(
         before = addresses
         logger.info("the libp2p host is now at %s", ", ".join(addresses))
         await trio.to_thread.run_sync(calls.record_addresses, addresses)
+
+
+async def serve_control_socket(
+    path: Path,
+    handler: RequestHandler,
+    *,
+    task_status: Any = trio.TASK_STATUS_IGNORED,
+) -> None:
+    """Answer on the socket, for ever. Only processes of the site can open it, because its folder is private."""
+    path.unlink(missing_ok=True)
+    with trio.socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as listener:
+        await listener.bind(str(path))
+        path.chmod(0o600)
+        inode = os.stat(path).st_ino  # noqa: PTH116
+        listener.listen(BACKLOG)
+        task_status.started()
+        try:
+            # `serve_listeners` goes on after moments in which this process can open no more files.
+            await trio.serve_listeners(
+                functools.partial(_serve_connection, handler), [trio.SocketListener(listener)]
+            )
+        finally:
+            # The path may belong to the socket of another host by now.
+            if path.exists() and path.stat().st_ino == inode:
+                path.unlink()
+
+
+async def _serve_connection(handler: RequestHandler, stream: trio.SocketStream) -> None:
+    read = ReadAhead(stream.receive_some).read
+    try:
+        while True:
+            head = await read_prefixed_frame(read, HEAD_MAX_BYTES)
+            if head is None:
+                return
+            body = await read_prefixed_frame(read, BODY_MAX_BYTES)
+            request = json.loads(head)
+            await stream.send_all(
+                encode_control_message(*await _build_response(request, body or b"", handler))
+            )
+    except (OSError, trio.BrokenResourceError, FrameError, ValueError) as error:
+        logger.debug("a process of this site went away: %s", error)
+
+
+async def _build_response(
+    head: dict[str, Any], body: bytes, handler: RequestHandler
+) -> tuple[dict[str, Any], bytes]:
+    timeout_s = float(head.get("timeout_s", NUMBERS.envelope_expiry_s))
+    try:
+        # The limit inside `handler` is shorter, and its failure says more.
+        with trio.fail_after(timeout_s + GRACE_S / 2):
+            return await handler(head, body)
+    except trio.TooSlowError:
+        return serialize_failure(Unreachable("answer", f"no answer within {timeout_s:.0f} s")), b""
+    except Refusal as refusal:
+        return serialize_failure(refusal), b""
+    except Exception as error:
+        logger.exception("asked for %s", head.get("ask"))
+        return serialize_failure(error), b""
+
+
+class ChangeWatch:
+    """Compares the state every `p2p_tell_s` seconds. A change that is undone in between goes unnoticed."""
+
+    def __init__(self, links: LinkManager, gossip: Gossip, calls: SiteCallbacks) -> None:
+        self._links, self._gossip, self._calls = links, gossip, calls
+
+    async def run(self) -> None:
+        """Tell the site about changes, for ever."""
+        before = self._take_snapshot()
+        while True:
+            await trio.sleep(NUMBERS.p2p_tell_s)
+            now = self._take_snapshot()
+            if now == before:
+                continue
+            before = now
+            try:
+                await trio.to_thread.run_sync(self._calls.notify_peers_changed)
+            except LIBP2P_ERRORS:
+                logger.exception("telling the site what has changed")
+
+    def _take_snapshot(self) -> Hashable:
+        now = time.time()
+        return (
+            frozenset(self._links.list_connected_peers()),
+            frozenset(
+                row.peer for row in self._gossip.scores.list_scores_to_store(now) if row.is_banned(now)
+            ),
+            sum(count for (_, outcome), count in self._gossip.counts.items() if outcome not in USUAL),
+        )

@@ -11,7 +11,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import ensure_user_identity
-from deployments.allocations.services.samples import (
+from deployments.allocations.services.usage import (
     is_first_in_step,
     prune_allocation_samples,
     store_allocation_samples,

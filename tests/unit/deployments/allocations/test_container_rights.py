@@ -12,7 +12,7 @@ from deployments.bids.rules.signed import BidTerms
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Bid, Deployment
 from deployments.plans.plan import plan_placement
-from deployments.remote.services.received_requests import respond_to_bid_request
+from deployments.remote.services.bids import respond_to_bid_request
 from deployments.rules.container_rights import MAY_BE_TIGHT, ContainerRights
 from deployments.selectors import list_placement_warnings
 from deployments.submission.services import list_submission_warnings

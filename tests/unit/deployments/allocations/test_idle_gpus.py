@@ -5,14 +5,14 @@ from datetime import datetime, timedelta
 import pytest
 from django.utils import timezone
 
-from deployments.allocations.rules.idle import (
+from deployments.allocations.rules.usage import (
     GpuIdleness,
     IdleGpuAction,
     IdleGpuNotice,
     choose_idle_action,
     measure_gpu_idleness,
 )
-from deployments.allocations.services.idle import check_idle_gpus
+from deployments.allocations.services.usage import check_idle_gpus
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, DeploymentEvent
 from node.models import Node

@@ -10,8 +10,8 @@ from deployments.bids.rules.request import RequestedEnsemble
 from deployments.engine.advance import deployment_advance
 from deployments.manifest import build_deployment_manifest
 from deployments.models import Allocation, AllocationSample, Deployment
+from deployments.remote.services.bids import respond_to_bid_request
 from deployments.remote.services.grants import grant_ensemble_access
-from deployments.remote.services.received_requests import respond_to_bid_request
 from deployments.rules import states
 from node.actors.invocation import receive
 from node.actors.rules.handle import Handle

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from deployments.allocations.rules import readiness
+from deployments.allocations.rules import health as readiness
 from deployments.allocations.services import health
 from deployments.allocations.services.wakeups import SYNC_TASK
 from deployments.engine.advance import deployment_advance

@@ -20,7 +20,7 @@ from deployments.allocations.services.wakeups import SYNC_TASK
 from deployments.engine.advance import deployment_advance
 from deployments.ensemble.model import AllocationSpec, Ensemble, NodeSpec, RestartSpec, SupervisorSpec
 from deployments.models import Allocation, AllocationAttempt, Deployment
-from deployments.remote.rules.reports import RemoteInstanceReport
+from deployments.remote.rules import RemoteInstanceReport
 from deployments.rules import states
 from deployments.rules.failures import Cause
 from node.models import Reservation

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from deployments.allocations.rules.stop_timeout import resolve_stop_timeout_s
+from deployments.allocations.rules.assignments import resolve_stop_timeout_s
 from deployments.ensemble.model import AllocationSpec, AllocationType
 from deployments.ensemble.workload.model import Workload
 

@@ -8,7 +8,7 @@ from django.utils import timezone
 
 from bench.crowd import add
 from deployments.allocations.services.assignments import list_node_assignments
-from deployments.engine.sweeps import list_advanceable_deployments
+from deployments.engine.advance import list_advanceable_deployments
 from deployments.models import Allocation, Deployment
 from deployments.networks.names import find_layout_executor
 from node.outside import OUTSIDE

@@ -9,8 +9,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.bids.rules.signed import GpuKind
 from deployments.bids.services.constraints import build_deployment_bid_request
 from deployments.costs.services.prices import set_price_limit
-from deployments.engine.advance import deployment_advance
-from deployments.engine.freed_resources import handle_freed_remote_capacity
+from deployments.engine.advance import deployment_advance, handle_freed_remote_capacity
 from deployments.models import AcceptedSite, Deployment
 from deployments.rules.pins import dump_pins
 from deployments.scripts.pins import Pins

@@ -25,7 +25,7 @@ from deployments.models import Allocation, Bid, Deployment, Transfer, Update
 from deployments.moves.services import plan_move
 from deployments.plans.plan import plan_placement
 from deployments.quotas.services import set_quota
-from deployments.remote.rules.leases import LOST_TIMEOUT_WHILE_STARTING
+from deployments.remote.rules import LOST_TIMEOUT_WHILE_STARTING
 from deployments.rules import states
 from deployments.rules.states import TRANSFER_OPEN, TransferState
 from deployments.services.pause_marks import mark_asleep
@@ -33,8 +33,7 @@ from deployments.services.stop import request_deployment_stop
 from deployments.statements.requests import StopRequested
 from deployments.transfers import progress
 from deployments.transfers.services import abort_transfer, cancel_transfer, set_transfer_state
-from deployments.volumes.leftovers import list_leftover_volumes
-from deployments.volumes.removal import delete_volume
+from deployments.volumes.removal import delete_volume, list_leftover_volumes
 from dmsweb.accounts.services import create_user
 from node.backups.models import BackupRepository, Snapshot
 from node.models import Node, Onboarding, Volume

@@ -10,7 +10,7 @@ from deployments.bids.services.bid_terms import resolve_public_hosts
 from deployments.engine.advance import deployment_advance
 from deployments.machines.loss import handle_node_heartbeat
 from deployments.models import Allocation
-from deployments.remote.services.received_requests import respond_to_bid_request
+from deployments.remote.services.bids import respond_to_bid_request
 from deployments.remote.services.reports import respond_with_job_report
 from node.models import Node
 from node.outside import OUTSIDE

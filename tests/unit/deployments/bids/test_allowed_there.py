@@ -9,7 +9,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.bids.rules.request import RequestedEnsemble
 from deployments.engine.advance import deployment_advance
 from deployments.models import Bid
-from deployments.remote.services.received_requests import respond_to_bid_request
+from deployments.remote.services.bids import respond_to_bid_request
 from deployments.rules import states
 from node.models import Allowance
 from node.outside import OUTSIDE

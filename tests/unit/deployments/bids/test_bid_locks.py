@@ -12,9 +12,9 @@ from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
 from deployments.bids.rules.request import RequestedEnsemble
-from deployments.bids.services.locks import PREFIX
+from deployments.bids.services.bid_terms import PREFIX
 from deployments.machines.reconciliation import repair_ledger
-from deployments.remote.services.received_requests import respond_to_bid_request
+from deployments.remote.services.bids import respond_to_bid_request
 from node.machines.services.ledger import delete_expired_reservations, ledger
 from node.models import Node, PortReservation, Reservation
 from node.outside import OUTSIDE

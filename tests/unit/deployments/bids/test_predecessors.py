@@ -18,8 +18,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, AllocationSample, BidRequest, Deployment
 from deployments.plans.plan import plan_placement
 from deployments.queue.services import queue
-from deployments.queue.services.endings import forecast_releases
-from deployments.queue.services.holdings import load_holdings
+from deployments.queue.services.turns import forecast_releases, load_holdings
 from deployments.quotas.services import (
     load_deployment_demand,
     require_quota,
@@ -27,7 +26,7 @@ from deployments.quotas.services import (
     sum_quota_usage,
 )
 from deployments.remote.messages import BidRequestMessage
-from deployments.remote.services.received_requests import respond_to_bid_request
+from deployments.remote.services.bids import respond_to_bid_request
 from deployments.submission import gate
 from deployments.submission.submitted_file import parse_submitted_file
 from deployments.volumes.homes import locate_volume_homes

@@ -17,7 +17,7 @@ from deployments.models import Allocation, BidRequest, Deployment, Part
 from deployments.placement import edges
 from deployments.placement.edges import measure_round_edges
 from deployments.placement.matching import Links
-from deployments.remote.services.provider_messages import receive_site_bids
+from deployments.remote.services.received_reports import receive_site_bids
 from deployments.rules import states
 from deployments.rules.failures import Cause
 from node.models import Node, Peer

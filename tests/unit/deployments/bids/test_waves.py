@@ -17,7 +17,7 @@ from capabilities.models import Identity
 from deployments.bids.rules import sampling
 from deployments.bids.rules.request import RequestedEnsemble
 from deployments.bids.rules.sampling import Wave, start_tally
-from deployments.bids.services import rounds, waiting
+from deployments.bids.services import rounds
 from deployments.bids.services import sampling as waves
 from deployments.models import Bid, BidRequest
 from node.actors import actor
@@ -319,20 +319,20 @@ def test_only_an_online_site_is_awaited_once_bids_suffice(
             bid(request, peer)
         close_old_connections()
 
-    monkeypatch.setattr(waiting, "read_endpoint_status", read_status)
-    monkeypatch.setattr(waiting, "NUMBERS", replace(NUMBERS, bid_quiet_s=60.0))
+    monkeypatch.setattr(rounds, "read_endpoint_status", read_status)
+    monkeypatch.setattr(rounds, "NUMBERS", replace(NUMBERS, bid_quiet_s=60.0))
     collect_remote_bids(request_row, [quick, other], asks)
     assert Bid.objects.count() == (2 if is_awaited else 1)
     may_answer.set()
     wait_for(lambda: Bid.objects.count() == 2, what="the last bid")
     request_row.refresh_from_db()
-    assert request_row.unanswered == ({} if is_awaited else {other.did: waiting.BID_OFFLINE})
+    assert request_row.unanswered == ({} if is_awaited else {other.did: rounds.BID_OFFLINE})
 
 
 @pytest.mark.django_db
 def test_site_is_late_by_its_flag_and_not_by_its_reason(request_row: BidRequest) -> None:
     rounds.record_unanswered_site(request_row, "did:slow", "any words", late=True)
     rounds.record_unanswered_site(request_row, "did:refusing", "any words", late=True)
-    rounds.record_unanswered_site(request_row, "did:refusing", waiting.BID_LATE)
+    rounds.record_unanswered_site(request_row, "did:refusing", rounds.BID_LATE)
     request_row.refresh_from_db()
     assert rounds.list_late_sites(request_row) == ["did:slow"]

@@ -4,7 +4,7 @@ import pytest
 from django.utils import timezone
 
 from deployments.arrays.feeder import advance_array
-from deployments.arrays.pages.rerun import build_rerun_request
+from deployments.arrays.pages.views import build_rerun_request
 from deployments.chains.release import advance_waiting_work
 from deployments.chains.visibility import reveal_predecessors
 from deployments.models import Allocation, Array, Deployment, ResultsVersion
@@ -20,8 +20,7 @@ from tests.support.deployments.chains import (
     submit_after,
 )
 from tests.support.results import store_results
-from workers.results.chained import bundle_results
-from workers.results.updated_upload import apply_results_to_upload
+from workers.results.chained import apply_results_to_upload, bundle_results
 
 pytestmark = pytest.mark.ci
 

@@ -6,7 +6,7 @@ from deployments.bids.rules.request import RequestedEnsemble
 from deployments.compose.translation import translate_compose
 from deployments.ensemble.secrets import decode_build_secrets, inject_secrets, list_workload_secrets
 from deployments.rules.images import derive_image_name
-from deployments.updates.rules.fields import diff_fields
+from deployments.updates.rules.difference import diff_fields
 from tests.support.deployments.compose_translation import FakeSources, get_allocation_spec
 
 TEXT = """

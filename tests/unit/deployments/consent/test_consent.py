@@ -20,7 +20,7 @@ from deployments.consent.selectors import (
     resolve_deployment_sites,
 )
 from deployments.engine.advance import deployment_advance
-from deployments.ensemble.private_data import has_private_data
+from deployments.ensemble.secrets import has_private_data
 from deployments.models import (
     AcceptedSite,
     Allocation,

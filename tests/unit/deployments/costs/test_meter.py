@@ -8,9 +8,8 @@ from django.utils import timezone
 from deployments.allocations.rules.assignments import ExecutionEnd
 from deployments.allocations.services.lifecycle import write_off_allocations
 from deployments.costs.rules.spans import OPEN
-from deployments.costs.services.meter import reconcile_meters, start_metering, stop_metering
+from deployments.costs.services.meter import meter_volumes, reconcile_meters, start_metering, stop_metering
 from deployments.costs.services.statements import issue_due_statements
-from deployments.costs.services.volumes import meter_volumes
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, AllocationSample, Charge, Deployment, Statement
 from deployments.remote.services.reports import respond_with_job_report

@@ -10,10 +10,10 @@ from capabilities.rules.refusal import Refusal
 from deployments.compose.translation import translate_compose
 from deployments.costs.rules.spans import to_epoch_second
 from deployments.costs.services import budgets, contracts
+from deployments.costs.services.contracts import deliver_signed_documents, list_sites_awaiting_delivery
 from deployments.costs.services.coverage import ContractCoverage
-from deployments.costs.services.exchange import deliver_signed_documents, list_sites_awaiting_delivery
+from deployments.costs.services.meter import meter_volumes
 from deployments.costs.services.prices import sum_hourly_price
-from deployments.costs.services.volumes import meter_volumes
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, BidRequest, Charge, Contract, Deployment, OwnMachinesRule
 from deployments.plans.plan import plan_placement

@@ -11,14 +11,13 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from capabilities.rules.refusal import Refusal
-from deployments.engine.advance import deployment_advance
+from deployments.engine.advance import deployment_advance, list_advanceable_deployments
 from deployments.engine.observe import load_deployment_facts
 from deployments.engine.rules.wording import build_deadline_reasons
-from deployments.engine.sweeps import list_advanceable_deployments
 from deployments.models import Allocation, Bid, Deployment
 from deployments.pages.detail import _build_step_notes
 from deployments.rules import states
-from deployments.statements.launch import DeadlinePassed, UnreadyService
+from deployments.statements.steps import DeadlinePassed, UnreadyService
 from node.machines.rules.hardware import MachineUsage
 from node.models import PortReservation, Reservation
 from node.outside import OUTSIDE

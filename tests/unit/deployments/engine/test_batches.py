@@ -14,8 +14,7 @@ from deployments.allocations.rules.assignments import (
     StartedReport,
 )
 from deployments.allocations.services.reports import store_instance_reports
-from deployments.engine.advance import advance_deployments, deployment_advance
-from deployments.engine.sweeps import list_advanceable_deployments
+from deployments.engine.advance import advance_deployments, deployment_advance, list_advanceable_deployments
 from deployments.models import Allocation, Deployment, Version
 from deployments.rules import states
 from deployments.rules.failures import Cause

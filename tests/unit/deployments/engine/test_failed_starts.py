@@ -6,7 +6,7 @@ import pytest
 from django.utils import timezone
 
 from deployments.allocations.rules.start_faults import START_MACHINES_MAX
-from deployments.bids.services.failed_starts import AVOIDANCE
+from deployments.bids.services.constraints import AVOIDANCE
 from deployments.engine.advance import deployment_advance
 from deployments.engine.desired_state import start_ended_deployment
 from deployments.models import Allocation, Deployment

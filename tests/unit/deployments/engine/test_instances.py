@@ -7,10 +7,9 @@ import pytest
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from deployments.allocations.services import retention
+from deployments.allocations.services import lifecycle
 from deployments.engine import desired_state
-from deployments.engine.advance import deployment_advance
-from deployments.engine.freed_resources import handle_freed_resources
+from deployments.engine.advance import deployment_advance, handle_freed_resources
 from deployments.machines.loss import handle_node_heartbeat
 from deployments.models import Allocation, AllocationSample, AllocationTombstone, Deployment
 from deployments.removal.services import delete_ended_deployments, purge_deleted_deployments
@@ -176,14 +175,14 @@ def test_unplaced_deployment_can_be_stopped_and_started_again(three: Three) -> N
 def test_retention_keeps_only_the_newest_replaced_instances(
     three: Three, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(retention, "NUMBERS", replace(NUMBERS, replaced_instances_max=2))
+    monkeypatch.setattr(lifecycle, "NUMBERS", replace(NUMBERS, replaced_instances_max=2))
     deployment, first = start_deployment(three[0])
     AllocationSample.objects.create(allocation=first, attempt=1)
     keys = [first.pk, *(move(deployment).pk for _ in range(5))]
     Allocation.objects.filter(pk=keys[1]).update(held_bytes=1)
     lines, now = deployment.events.count(), timezone.now()
-    assert retention.prune_replaced_instances(now) == 0  # their usage may not be counted yet
-    assert retention.prune_replaced_instances(now + timedelta(days=2)) == 2
+    assert lifecycle.prune_replaced_instances(now) == 0  # their usage may not be counted yet
+    assert lifecycle.prune_replaced_instances(now + timedelta(days=2)) == 2
     assert set(deployment.instances.values_list("pk", flat=True)) == {keys[1], *keys[3:]}
     assert deployment.events.count() == lines
     assert (move(deployment).attempt, deployment.allocations.get().pk) == (7, f"{first.pk}~7")

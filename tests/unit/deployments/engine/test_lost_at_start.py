@@ -9,8 +9,8 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, BidRequest, Deployment, Part
-from deployments.remote.rules.leases import LOST_TIMEOUT, LOST_TIMEOUT_WHILE_STARTING
-from deployments.remote.services.part_requests import find_due_part_message
+from deployments.remote.rules import LOST_TIMEOUT, LOST_TIMEOUT_WHILE_STARTING
+from deployments.remote.services.part_messages import find_due_part_message
 from deployments.rules import states
 from node.peers.rules.delivery import Unreachable
 from tests.support.deployments import factories

@@ -7,8 +7,7 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from deployments.allocations.services.recovery import build_execution_id
-from deployments.engine.advance import deployment_advance
-from deployments.engine.sweeps import list_lost_node_deployments
+from deployments.engine.advance import deployment_advance, list_lost_node_deployments
 from deployments.machines.loss import handle_node_heartbeat, list_unfenced_instances
 from deployments.models import Allocation, Deployment, Job
 from deployments.quotas.services import set_quota

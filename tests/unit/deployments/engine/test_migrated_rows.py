@@ -17,7 +17,7 @@ from django.utils import timezone
 from deployments.engine.advance import deployment_advance
 from deployments.ensemble.document import serialize_ensemble
 from deployments.models import Allocation, Deployment, Part
-from deployments.remote.services.part_requests import find_due_part_message
+from deployments.remote.services.part_messages import find_due_part_message
 from node.models import Node
 from tests.support.deployments.factories import (
     make_allocation,

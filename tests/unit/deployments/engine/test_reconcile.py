@@ -14,7 +14,7 @@ from deployments.engine.rules.losses import mark_silent_sites_lost
 from deployments.engine.rules.placement import map_former_machines
 from deployments.engine.subjects import Instance, JobFacts, MachineFacts, PartFacts, UpdateFacts
 from deployments.ensemble.model import CONTINUE, AllocationSpec, UpdateSpec, VolumeSpec
-from deployments.remote.rules.leases import (
+from deployments.remote.rules import (
     LeasedInstance,
     PartLease,
     compute_lease_slack,

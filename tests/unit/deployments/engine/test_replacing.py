@@ -10,7 +10,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
 from deployments.engine.desired_state import request_allocation_stop
 from deployments.models import Allocation, BidRequest, Deployment, Part
-from deployments.remote.rules.leases import LOST_TIMEOUT
+from deployments.remote.rules import LOST_TIMEOUT
 from deployments.rules import states
 from deployments.rules.failures import Cause
 from node.peers.exclusions import record_agreement_end

@@ -14,11 +14,11 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, BidRequest, Deployment, Part
 from deployments.rules import states
 from deployments.services import deadlines
-from deployments.statements.launch import StalledAfterRestart
+from deployments.statements.steps import StalledAfterRestart
 from node.machines.services.hardware import WORKER_STARTED, record_node_event
 from node.models import NodeEvent
 from node.peers.rules.delivery import Unreachable
-from node.statements.presence import MachineOnline
+from node.statements import MachineOnline
 from tests.support.deployments import factories
 from tests.support.deployments.fake_provider import (
     FakeProvider,

@@ -11,8 +11,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.costs.services.prices import sum_hourly_price
 from deployments.engine import desired_state
-from deployments.engine.advance import deployment_advance
-from deployments.engine.sweeps import list_advanceable_deployments
+from deployments.engine.advance import deployment_advance, list_advanceable_deployments
 from deployments.machines.loss import handle_node_heartbeat, list_unfenced_instances
 from deployments.manifest import build_deployment_manifest
 from deployments.models import Allocation, Deployment

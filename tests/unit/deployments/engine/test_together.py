@@ -12,7 +12,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, BidRequest, Deployment, Update
 from deployments.networks.names import load_name_layout
 from deployments.rules import states
-from deployments.updates.scale import build_scale_change
+from deployments.updates.next_version import build_scale_change
 from node.outside import OUTSIDE
 from tests.support.deployments import factories
 from tests.support.deployments.updates import (

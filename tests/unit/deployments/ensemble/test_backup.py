@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from deployments.backups.databases import choose_backup_spec
+from deployments.backups.selectors import choose_backup_spec
 from deployments.compose.translation import translate_compose
 from deployments.ensemble.document import serialize_ensemble
 from deployments.ensemble.model import AllocationType, BackupSpec

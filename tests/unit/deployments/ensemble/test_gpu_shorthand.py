@@ -5,8 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from deployments.ensemble.parse import parse_ensemble
-from deployments.ensemble.text.gpu_shorthand import format_gpus, parse_gpus
-from deployments.ensemble.text.shorthand import ShorthandError
+from deployments.ensemble.text.shorthand import ShorthandError, format_gpus, parse_gpus
 from deployments.pages.editor import convert_to_ensemble_text
 from deployments.rules.cuda import find_declared_cuda
 

@@ -15,7 +15,7 @@ from deployments.app_templates.services import FILES_MAX
 from deployments.compose.translation import translate_compose
 from deployments.ensemble import limits
 from deployments.ensemble.parse import parse_ensemble
-from deployments.images.dockerfile.parser import DockerfileError, list_required_stages, parse_stages
+from deployments.images.dockerfile import DockerfileError, list_required_stages, parse_stages
 from tests.support.placeholders import resolve_text
 from tests.support.require import ROOT
 

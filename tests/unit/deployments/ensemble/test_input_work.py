@@ -16,7 +16,7 @@ from deployments.bids.rules.request import RequestedEnsemble
 from deployments.compose.project.dotenv import read_dotenv
 from deployments.compose.translation import translate_compose
 from deployments.ensemble.parse import parse_ensemble
-from deployments.images.dockerfile.parser import (
+from deployments.images.dockerfile import (
     DockerfileError,
     Instruction,
     format_engine_line,

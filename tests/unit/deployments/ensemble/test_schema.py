@@ -8,11 +8,10 @@ import pytest
 
 from deployments.ensemble import model
 from deployments.ensemble.fields import resources
-from deployments.ensemble.keywords import list_keyword_groups
 from deployments.ensemble.parse import ROOT as ROOT_SHAPE
 from deployments.ensemble.parse import parse_ensemble
 from deployments.ensemble.problems import ProblemReport
-from deployments.ensemble.schema import ensemble_schema
+from deployments.ensemble.schema import ensemble_schema, list_keyword_groups
 from deployments.ensemble.text.loader import load_yaml_tree
 from deployments.ensemble.text.placeholders import PLACEHOLDER, UNPACKED
 from deployments.ensemble.text.tree import tree_to_json

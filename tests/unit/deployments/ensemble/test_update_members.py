@@ -6,7 +6,7 @@ import pytest
 
 from deployments.compose.translation import translate_compose
 from deployments.ensemble.document import serialize_ensemble
-from deployments.ensemble.fields.updates import RollbackSpec
+from deployments.ensemble.fields.policies import RollbackSpec
 from deployments.ensemble.model import UpdateSpec
 from deployments.ensemble.parse import EnsembleParseResult, parse_ensemble_document
 from tests.support.deployments import factories

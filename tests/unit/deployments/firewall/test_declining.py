@@ -9,7 +9,7 @@ from deployments.bids.rules.request import FEATURES, RequestedEnsemble
 from deployments.bids.services.bidding import offers
 from deployments.rules.versions import build_desired_allocations
 from node.firewall.decline_reasons import list_firewall_decline_reasons
-from node.firewall.rules.egress import FirewallVerification
+from node.firewall.rules.policy import FirewallVerification
 from node.firewall.rules.standing import State
 from node.firewall.selectors import get_firewall_status
 from node.firewall.services import record_firewall_verification, set_firewall_waiver, update_firewall_rule

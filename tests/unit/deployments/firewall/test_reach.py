@@ -11,10 +11,9 @@ from deployments.firewall.rules import reroute_blocked_ports
 from deployments.firewall.selectors import compute_deployment_egress, compute_node_egresses
 from deployments.models import Allocation, Deployment
 from deployments.volumes.download import VolumeDownload
-from node.firewall import addresses
-from node.firewall.addresses import is_local_interface_address, resolve_host_cached
-from node.firewall.rules.egress import Egress, FirewallOpening, FirewallVerification, Reach
-from node.firewall.rules.openings import format_opening
+from node.firewall import selectors
+from node.firewall.rules.policy import Egress, FirewallOpening, FirewallVerification, Reach, format_opening
+from node.firewall.selectors import is_local_interface_address, resolve_host_cached
 from node.firewall.services import record_firewall_verification, set_firewall_waiver, update_firewall_rule
 from node.models import Allowance, Peer
 from tests.support.deployments import factories
@@ -185,10 +184,10 @@ def test_a_guests_variables_open_only_public_ports_of_sites_that_have_answered(n
 def test_answer_from_the_routers_address_opens_nothing(node, tmp_path, monkeypatch):
     lab = create_known_site("lab", answered_as="192.168.7.1", answered_from="192.168.7.1")
     deployment = get_job(lab, make_container_ensemble(), DMS_DB_HOST="192.168.7.1", DMS_DB_PORT_80="49152")
-    monkeypatch.setattr(addresses, "ROUTES", tmp_path / "route")
+    monkeypatch.setattr(selectors, "ROUTES", tmp_path / "route")
     assert reach(deployment, node) == ["internet", "192.168.7.1:49152"]
     gateway = int.from_bytes(IPv4Address("192.168.7.1").packed, sys.byteorder)
-    addresses.ROUTES.write_text(f"Iface\tDestination\tGateway\neth0\t00000000\t{gateway:08X}\t0003\n")
+    selectors.ROUTES.write_text(f"Iface\tDestination\tGateway\neth0\t00000000\t{gateway:08X}\t0003\n")
     assert reach(deployment, node) == ["internet"]
 
 

@@ -7,8 +7,8 @@ from django.test import Client
 
 from capabilities.limits.buckets import SharedBuckets
 from deployments.engine.advance import deployment_advance
-from deployments.hooks import calls, redeploy
-from deployments.hooks.next_version import build_hook_change
+from deployments.hooks import redeploy, services
+from deployments.hooks.redeploy import build_hook_change
 from deployments.models import Allocation, Deployment, Hook
 from deployments.uploads.services import list_file_digests_in_use
 from deployments.versions.selectors import load_version_ensemble
@@ -199,7 +199,7 @@ def test_each_hook_call_resolves_image_tags_again(scene: Scene, monkeypatch: pyt
 
 
 def test_the_rate_limit_loses_no_push(hooked: HookedDeployment, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(calls, "CALL_RATE_LIMIT", SharedBuckets("few", 0.001, 2))
+    monkeypatch.setattr(services, "CALL_RATE_LIMIT", SharedBuckets("few", 0.001, 2))
     answers = [hooked.push(branch) for branch in ("a", "b", "c", "main", "main")]
     assert [one.status_code for one in answers] == [200, 200, 200, 202, 200]
     assert answers[-1].json()["reason"] == "a call that waits brings its commit"

@@ -13,15 +13,15 @@ from deployments.allocations.services.reports import record_allocation_end
 from deployments.costs.rules.spans import to_epoch_second
 from deployments.engine.advance import deployment_advance
 from deployments.engine.desired_state import start_ended_deployment
-from deployments.jobs import periods as selectors
-from deployments.jobs.periods import load_job_periods, sum_run_times
-from deployments.jobs.periods_api import JobPeriodsSerializer
+from deployments.jobs import selectors
+from deployments.jobs.api import JobPeriodsSerializer
+from deployments.jobs.selectors import load_job_periods, sum_run_times
 from deployments.machines.loss import handle_node_heartbeat, record_lost_nodes
 from deployments.models import AllocationAttempt, Part
 from deployments.remote.services.goodbye import record_goodbye
 from deployments.rules.failures import Cause
 from dmsweb.cli.common.output import Output
-from dmsweb.cli.deployments.periods import print_periods
+from dmsweb.cli.deployments.show import print_periods
 from node.models import Peer
 from node.peers.services.peers import record_agreement_state
 from tests.support.deployments import factories

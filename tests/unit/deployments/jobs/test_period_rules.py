@@ -12,10 +12,11 @@ from deployments.jobs.rules.periods import (
     Period,
     PeriodState,
     ReasonChange,
+    TimelineEvent,
     build_periods,
+    build_strip_chart,
+    iter_reason_changes,
 )
-from deployments.jobs.rules.strips import build_strip_chart
-from deployments.jobs.rules.timeline import TimelineEvent, iter_reason_changes
 from deployments.queue.statements import LeftQueue, Queued
 from deployments.rules.failures import Cause
 from deployments.statements.absences import WaitingForMachine

@@ -15,7 +15,7 @@ from node.machines.services.ledger import ledger
 from node.models import GuestOutput, Image, Node, Peer, Volume
 from node.volumes.services import DELETED_PREFIX
 from tests.support.deployments import factories
-from workers.volumes.disk_pools import RealDisk, measure_disk_pools
+from workers.volumes.limits import RealDisk, measure_disk_pools
 from workers.volumes.services import purge_deleted_volume
 
 pytestmark = [pytest.mark.django_db, pytest.mark.ci]

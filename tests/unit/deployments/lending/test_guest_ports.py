@@ -5,13 +5,13 @@ import pytest
 from capabilities.models import Identity
 from deployments.ensemble.parts import build_address_variables
 from deployments.models import Allocation
-from deployments.remote.rules.reports import RemoteInstanceReport
+from deployments.remote.rules import RemoteInstanceReport
 from deployments.rules.ports import PortBinding, close_ports
 from node.models import Allowance, Node
 from tests.support.deployments import factories
 from tests.support.deployments.fake_orchestrator import FakeOrchestrator
-from workers.runner.ports import update_guest_ports
 from workers.runner.request import build_work_order
+from workers.runner.start_actions import update_guest_ports
 
 pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 DOCKER = {"type": "docker", "image": "web:1"}

@@ -24,10 +24,10 @@ from tests.support.deployments import factories
 from tests.support.deployments.eviction import sweep, take_back
 from tests.support.deployments.fake_orchestrator import FakeOrchestrator
 from tests.support.node.hardware import FixedProbe, make_usage
-from workers.probes.gpu_nvidia import GpuProcess
+from workers.probes.gpu import GpuProcess
 from workers.probes.gpu_use import GpuSnapshot
-from workers.runner.owner_watch import OwnerWatch
 from workers.runner.request import build_work_order
+from workers.runner.samples import OwnerWatch
 
 pytestmark = [pytest.mark.django_db, pytest.mark.ci]
 GIB = factories.GIB

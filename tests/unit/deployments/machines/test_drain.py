@@ -8,8 +8,7 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import ensure_user_identity
 from deployments.bids.services.bidding import to_ledger_resources
-from deployments.engine.advance import deployment_advance
-from deployments.engine.freed_resources import handle_freed_resources
+from deployments.engine.advance import deployment_advance, handle_freed_resources
 from deployments.models import Deployment
 from deployments.rules import states
 from dmsweb.accounts.services import create_user

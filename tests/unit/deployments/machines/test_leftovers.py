@@ -10,7 +10,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.machines.reconciliation import repair_ledger
 from deployments.models import Allocation, Deployment
 from node.models import Node, NodeEvent, PortReservation, Reservation
-from node.statements.resources import StrayReservationFreed
+from node.statements import StrayReservationFreed
 from tests.support.deployments import factories
 
 pytestmark = pytest.mark.django_db

@@ -10,7 +10,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.engine.desired_state import request_allocation_stop, start_ended_deployment
 from deployments.machines.notice import sync_eviction_notices
 from deployments.moves.services import move_deployment
-from deployments.remote.services.part_requests import find_due_part_message
+from deployments.remote.services.part_messages import find_due_part_message
 from deployments.services.stop import request_deployment_stop
 from deployments.statements.requests import StopRequested
 from deployments.versions.pending_work import iter_unplaced_allocations

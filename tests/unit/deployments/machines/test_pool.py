@@ -8,7 +8,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.bids.rules.signed import BidTerms, GpuKind
 from deployments.bids.services.bid_terms import count_gpu_kinds
 from deployments.ensemble.parse import parse_ensemble
-from deployments.machines import lenders
+from deployments.machines import pool
 from deployments.models import Deployment
 from dmsweb.accounts.services import create_user
 from node.machines.rules.gpu_state import find_gpu_states
@@ -50,7 +50,7 @@ def test_a_site_that_stops_answering_keeps_its_figures_but_takes_no_work(browser
 
     sites(browser, "?ask")
     cache.delete(f"pool-asked:{there.other.did}")
-    monkeypatch.setattr(lenders, "send_bid_request", silent)
+    monkeypatch.setattr(pool, "send_bid_request", silent)
     page = browser.get("/nodes/?ask")
     other = page.context["pool"].sites[1]
     assert (other.current, other.why, len(other.machines)) == (False, "it is switched off", 1)

@@ -2,8 +2,8 @@
 
 import pytest
 
+from deployments.metrics.rules.series import CURVES_MAX
 from deployments.metrics.rules.summary import LINE_MAX_BYTES
-from deployments.metrics.rules.table import CURVES_MAX
 
 TABLE = "step,loss,précision\n1,2.5,\n2,1.5,0.25\n1000,1234.5,0.75\n"
 POINTS = {"loss": [(1, 2.5), (2, 1.5), (1000, 1234.5)], "précision": [(2, 0.25), (1000, 0.75)]}

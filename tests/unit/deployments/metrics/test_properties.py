@@ -10,10 +10,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from deployments.metrics.rules.events import parse_events
-from deployments.metrics.rules.facts import Curve, build_curves, join_logs
 from deployments.metrics.rules.files import FILE_FORMATS, FileFormat, MetricsFile
 from deployments.metrics.rules.series import POINTS_MAX, Series, thin_points
-from deployments.metrics.rules.summary import FileSummary
+from deployments.metrics.rules.summary import Curve, FileSummary, build_curves, join_logs
 from deployments.metrics.services import CACHED_SUMMARY, CachedSummary
 from tests.support.deployments.event_files import encode_scalar, encode_scalars, frame_record
 

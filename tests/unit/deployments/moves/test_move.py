@@ -25,7 +25,7 @@ from deployments.services.stop import request_deployment_stop
 from deployments.statements.requests import StopRequested
 from deployments.transfers.services import abort_transfer, set_transfer_state, start_transfer
 from deployments.updates.services import build_version_change
-from deployments.volumes.leftovers import list_leftover_volumes
+from deployments.volumes.removal import list_leftover_volumes
 from node.backups.models import Snapshot
 from node.machines.services.drain import clear_node_draining, mark_node_draining
 from node.models import Node, Reservation, Volume

@@ -4,7 +4,7 @@ import json
 
 from deployments.needs.commands import AT_RISK
 from node.actors.registry import REGISTRY
-from node.actors.rules.impact import HEADER_MAX_BYTES, WARNINGS_HEADER, build_warning_headers
+from node.actors.rules.headers import HEADER_MAX_BYTES, WARNINGS_HEADER, build_warning_headers
 
 UNCHECKED = {
     "It only adds, grants or starts something.": """

@@ -11,9 +11,9 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import authorize
 from deployments.messages import After
 from deployments.models import Dataset, Deployment, Schedule
-from deployments.needs import data
+from deployments.needs import checks as data
 from deployments.needs.commands import AT_RISK, DATA_AT_RISK
-from deployments.needs.removal_warnings import preview_leaving, preview_site_end
+from deployments.needs.previews import preview_leaving, preview_site_end
 from deployments.needs.watch import start_needs_watch
 from deployments.schedules.clock import advance_schedule
 from deployments.secrets.rules.registries import format_login_secret_name

@@ -8,14 +8,13 @@ import pytest
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from deployments.engine.advance import deployment_advance
+from deployments.engine.advance import deployment_advance, list_advanceable_deployments
 from deployments.engine.desired_state import start_ended_deployment
-from deployments.engine.sweeps import list_advanceable_deployments
 from deployments.machines.loss import handle_node_heartbeat
 from deployments.manifest import build_deployment_manifest
 from deployments.models import Allocation, Deployment, Router, Subnet
 from deployments.networks.rules.planning import WAITS_MAX
-from deployments.networks.rules.shares import list_share_addresses
+from deployments.networks.rules.segments import list_share_addresses
 from deployments.networks.rules.wire import Holding, Name, NetworkPlan, Report, Segment
 from deployments.networks.services import describe_link_wait, record_router_report
 from deployments.rules import states

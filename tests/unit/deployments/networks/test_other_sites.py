@@ -12,7 +12,7 @@ from deployments.models import Deployment, Job, Part, Router, Subnet
 from deployments.networks.overview import build_network_overview
 from deployments.networks.rules.wire import Link, NetworkPlan, Report, Way
 from deployments.networks.services import record_router_report
-from deployments.remote.rules.leases import LOST_TIMEOUT
+from deployments.remote.rules import LOST_TIMEOUT
 from deployments.remote.services.reports import find_due_job_report, respond_with_job_report
 from deployments.rules import states
 from deployments.selectors import list_placement_warnings

@@ -14,8 +14,7 @@ from deployments.networks.rules.planning import (
     compute_network_plan,
     list_member_problems,
 )
-from deployments.networks.rules.segments import collect_party_networks
-from deployments.networks.rules.shares import list_share_addresses
+from deployments.networks.rules.segments import collect_party_networks, list_share_addresses
 from deployments.networks.rules.wire import Endpoint, Holding, Name, NetworkPlan, Report
 from tests.support.deployments.fake_routers import FakeRouters, derive_endpoint, derive_key
 

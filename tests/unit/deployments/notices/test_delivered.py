@@ -13,19 +13,19 @@ from capabilities.models import Identity
 from deployments.costs.services.budgets import send_budget_warnings
 from deployments.engine.advance import deployment_advance
 from deployments.machines.notice import sync_eviction_notices
-from deployments.notices.limits import notify_of_runtime_limits
+from deployments.notices.alerts import notify_of_runtime_limits
 from dmsweb.accounts.mail import SITE_BACKEND
 from dmsweb.accounts.models import User
 from dmsweb.backup import tasks as backups
 from node.actors.invocation import invoke
-from node.firewall.rules.egress import FirewallVerification
+from node.firewall.rules.policy import FirewallVerification
 from node.firewall.services import record_firewall_verification
 from node.hosts.services import announce_new_leader
 from node.machines.services.gpus import record_gpu_fault
 from node.models import Leadership, Peer
 from node.notices import alarms
 from node.notices.alarms import notify_expiring_grants, notify_lost_sites
-from node.notices.rules.kinds import NOTICE_KIND_INFO, Kind
+from node.notices.rules import NOTICE_KIND_INFO, Kind
 from node.outside import OUTSIDE
 from node.peers.rules.delivery import Unreachable
 from node.peers.services.peers import record_agreement_state

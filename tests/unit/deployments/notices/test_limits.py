@@ -7,13 +7,16 @@ from django.test import Client
 from django.utils import timezone
 
 from capabilities.models import Organisation, Role, Team, TeamMembership
-from deployments.notices.health import notify_of_unhealthy_services
+from deployments.notices.alerts import (
+    notify_of_quota_use,
+    notify_of_runtime_limits,
+    notify_of_unhealthy_services,
+)
 from deployments.notices.last_seen import record_owner_view
-from deployments.notices.limits import notify_of_quota_use, notify_of_runtime_limits
 from deployments.notices.rules import find_time_left_if_low_s
 from deployments.quotas.services import set_quota
 from deployments.rules.sharing import Level
-from deployments.sharing.services import share_deployment
+from deployments.sharing.behaviors import share_deployment
 from deployments.sharing.teams import set_deployment_team
 from node.notices.models import Notice
 from tests.support.deployments.factories import GIB

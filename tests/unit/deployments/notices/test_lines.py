@@ -10,7 +10,7 @@ from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from deployments.allocations.services.idle import check_idle_gpus
+from deployments.allocations.services.usage import check_idle_gpus
 from deployments.engine.advance import deployment_advance
 from deployments.engine.desired_state import request_allocation_start, request_allocation_stop
 from deployments.machines.notice import sync_eviction_notices

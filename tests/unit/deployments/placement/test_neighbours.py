@@ -8,11 +8,10 @@ from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
-from deployments.placement.neighbours import NO_CAPACITY, PORT, VOLUME
-from deployments.queue.services.endings import forecast_releases
-from deployments.queue.services.holdings import load_holdings
+from deployments.placement.commit import NO_CAPACITY, PORT, VOLUME
+from deployments.queue.services.turns import forecast_releases, load_holdings
 from deployments.quotas.services import set_quota
-from deployments.updates.fit import preview_update_fit
+from deployments.updates.preview import preview_update_fit
 from node.machines.services import ledger
 from node.models import PortReservation, Reservation
 from node.outside import OUTSIDE

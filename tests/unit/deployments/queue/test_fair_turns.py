@@ -12,16 +12,18 @@ from bench.lab import WEIGHTS, Lab
 from capabilities.models import Identity, Organisation, Team
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment, QueueGroup, UsageHour
-from deployments.queue.rules.backfill import CapacityForecast, QueuedDemand, schedule_queue
-from deployments.queue.rules.fairness import (
+from deployments.queue.rules import (
     HALF_LIFE_S,
+    CapacityForecast,
     FairShareGroup,
     FairShareRequest,
     HeldResources,
+    QueuedDemand,
     compute_entitlement_use,
     decay_usage,
     describe_entitlement_use,
     order_by_fair_share,
+    schedule_queue,
 )
 from deployments.queue.services.fairness import (
     accumulate_group_usage,

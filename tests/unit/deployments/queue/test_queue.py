@@ -14,9 +14,12 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from deployments.engine.advance import deployment_advance
-from deployments.engine.freed_resources import RESOURCES_FREED_TASK, handle_freed_resources
-from deployments.engine.sweeps import list_advanceable_deployments
+from deployments.engine.advance import (
+    RESOURCES_FREED_TASK,
+    deployment_advance,
+    handle_freed_resources,
+    list_advanceable_deployments,
+)
 from deployments.models import BidRequest, Deployment
 from deployments.placement import commit
 from deployments.queue.services import queue
@@ -129,7 +132,7 @@ def test_queue_reason_is_updated_while_waiting(node, owner) -> None:
 def test_freed_resources_wake_a_worker_only_while_somebody_waits(node, owner, monkeypatch) -> None:
     woken: list[str] = []
     monkeypatch.setattr(
-        "deployments.engine.freed_resources.enqueue_on_commit", lambda task, *args, queue: woken.append(task)
+        "deployments.engine.advance.enqueue_on_commit", lambda task, *args, queue: woken.append(task)
     )
     first, second = deploy(node, owner, 1), deploy(node, owner, 1)
     end(node, first)

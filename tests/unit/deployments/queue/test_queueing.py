@@ -7,7 +7,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from deployments.queue.rules.backfill import (
+from deployments.queue.rules import (
     MOMENTS_MAX,
     CapacityForecast,
     ExpectedRelease,

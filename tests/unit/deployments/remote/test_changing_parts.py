@@ -17,13 +17,13 @@ from deployments.engine.desired_state import (
     request_allocation_stop,
 )
 from deployments.models import Allocation, BidRequest, Deployment, Part
-from deployments.remote.rules.leases import LOST_TIMEOUT
+from deployments.remote.rules import LOST_TIMEOUT
 from deployments.remote.services.routing import route_to_allocation
 from deployments.removal import services
 from deployments.rules import states
 from deployments.rules.paths import build_ensemble_path
 from deployments.secrets import behaviors
-from deployments.secrets.messages import AllocationSecretsRequest
+from deployments.secrets.behaviors import AllocationSecretsRequest
 from deployments.services.stop import request_deployment_stop
 from deployments.statements.requests import StopRequested
 from deployments.uploads import behaviors as files

@@ -15,8 +15,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import NS
 from deployments.bids.rules.request import RequestedEnsemble
 from deployments.bids.rules.signed import parse_bid_response
-from deployments.engine.advance import deployment_advance
-from deployments.engine.sweeps import list_expired_jobs
+from deployments.engine.advance import deployment_advance, list_expired_jobs
 from deployments.ensemble.document import serialize_ensemble
 from deployments.ensemble.parse import parse_ensemble_document
 from deployments.ensemble.parts import extract_ensemble_part
@@ -24,9 +23,10 @@ from deployments.models import Allocation, Bid, BidRequest, Deployment, Job
 from deployments.remote import behaviors as remote_behaviors
 from deployments.remote.allocation_messages import OfAllocation
 from deployments.remote.messages import BidRequestMessage, Wanted
-from deployments.remote.services import jobs, received_requests
+from deployments.remote.services import bids as received_requests
+from deployments.remote.services import jobs
+from deployments.remote.services.bids import respond_to_bid_request
 from deployments.remote.services.jobs import compute_stop_grace_s, list_jobs_due_to_report
-from deployments.remote.services.received_requests import respond_to_bid_request
 from deployments.remote.services.reports import (
     OutgoingJobReport,
     find_due_job_report,

@@ -22,7 +22,7 @@ from deployments.services.pause_marks import mark_asleep
 from deployments.services.stop import request_deployment_stop
 from deployments.sleep.services import wake_sleeping_deployment
 from deployments.statements.requests import StopRequested
-from deployments.volumes.site_messages import RECEIVE
+from deployments.volumes.messages import RECEIVE
 from node.models import Notice
 from node.peers.rules.delivery import Unreachable
 from node.peers.selectors.names import get_site_name

@@ -13,13 +13,13 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import authorize, ensure_peer_identity
 from deployments.bids.rules.request import RequestedEnsemble
 from deployments.bids.rules.signed import sign_refusal
-from deployments.bids.services.waiting import BID_OFFLINE
+from deployments.bids.services.rounds import BID_OFFLINE
 from deployments.engine.advance import deployment_advance
 from deployments.manifest import build_deployment_manifest
 from deployments.models import Allocation, Bid, BidRequest, Deployment, Part
 from deployments.plans.plan import collect_preview_bids, plan_placement
 from deployments.remote.messages import JobState
-from deployments.remote.services.provider_messages import receive_job_report, receive_site_bids
+from deployments.remote.services.received_reports import receive_job_report, receive_site_bids
 from deployments.remote.services.routing import resolve_reported_host
 from deployments.rules import states
 from deployments.rules.paths import build_ensemble_path

@@ -10,7 +10,7 @@ from capabilities.rules.statements import PlainText
 from deployments.bids.services.rounds import list_excluded_sites
 from deployments.engine.advance import deployment_advance
 from deployments.engine.desired_state import start_ended_deployment
-from deployments.jobs.progress_selectors import load_job_progress
+from deployments.jobs.selectors import load_job_progress
 from deployments.models import BidRequest, Part, ResultsVersion
 from deployments.moves import offline_jobs
 from deployments.moves.services import move_deployment, plan_move

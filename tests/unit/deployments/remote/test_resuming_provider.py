@@ -3,7 +3,7 @@
 import pytest
 from django.utils import timezone
 
-from deployments.engine import unattended
+from deployments.engine import provider as unattended
 from deployments.engine.advance import deployment_advance
 from deployments.lending import services as lending
 from deployments.lending.selectors import load_lending_status

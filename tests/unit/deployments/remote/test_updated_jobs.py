@@ -10,10 +10,10 @@ from capabilities.rules.refusal import Refusal
 from deployments.bids.rules.request import RequestedEnsemble
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Bid
-from deployments.placement.neighbours import NO_CAPACITY, PORT
+from deployments.placement.commit import NO_CAPACITY, PORT
 from deployments.quotas.services import set_quota, sum_quota_usage
 from deployments.remote.services import jobs
-from deployments.remote.services.received_requests import respond_to_bid_request
+from deployments.remote.services.bids import respond_to_bid_request
 from deployments.rules import states
 from node.models import Node, Reservation
 from tests.support.deployments import factories

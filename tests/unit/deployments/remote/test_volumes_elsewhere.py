@@ -15,22 +15,21 @@ from capabilities.services import ensure_peer_identity, grant_capabilities
 from deployments.engine.advance import deployment_advance
 from deployments.ensemble.names import VOLUME as VOLUME_NAME
 from deployments.models import Deployment, Part
-from deployments.volumes import site_messages
+from deployments.volumes import messages
+from deployments.volumes.messages import StoredVolume
 from deployments.volumes.removal import delete_volume
-from deployments.volumes.site_messages import StoredVolume
 from deployments.volumes.site_selectors import require_hosted_volumes
 from deployments.volumes.site_services import assign_remote_volume, sync_remote_volumes
 from node.actors.invocation import invoke
 from node.models import Volume
 from node.peers.rules.delivery import Unreachable
-from node.volumes.caches import record_cache_use
 from node.volumes.person_keys import (
     append_person_key,
     derive_keeper_folder,
     derive_person_key,
     split_person_key,
 )
-from node.volumes.services import record_volume_mount
+from node.volumes.services import record_cache_use, record_volume_mount
 from tests.support.deployments import factories
 from tests.support.deployments.fake_provider import (
     FakeProvider,
@@ -238,10 +237,10 @@ def test_a_site_lists_browses_and_deletes_only_its_own_volumes(here: LocalSite) 
     def ask(path: str, **payload: Any) -> dict[str, Any]:
         return invoke(identity=site, path=path, payload=payload, source="peer", node=here.node).wire()
 
-    assert [one["Name"] for one in ask(site_messages.LIST)["Volumes"]] == [f"v{site.pk}"]
+    assert [one["Name"] for one in ask(messages.LIST)["Volumes"]] == [f"v{site.pk}"]
     for path, more in (
-        (site_messages.FILES, {"Files": "look", "Command": ["/"]}),
-        (site_messages.DELETE, {}),
+        (messages.FILES, {"Files": "look", "Command": ["/"]}),
+        (messages.DELETE, {}),
     ):
         for owner in (other, here.person):
             with pytest.raises(Refusal) as refusal:
@@ -261,7 +260,7 @@ def test_a_site_clears_only_the_unused_cache_of_the_person_that_it_names(here: L
         record_cache_use(here.node, owner=owner, folder=folder, allocation_id="job", now=timezone.now())
     request = {"Peer": here.node.peer_id, "Name": f".job-cache.{'a' * 16}"}
     clear = partial(
-        invoke, identity=site, path=site_messages.DELETE, payload=request, source="peer", node=here.node
+        invoke, identity=site, path=messages.DELETE, payload=request, source="peer", node=here.node
     )
 
     with pytest.raises(Refusal, match="is mounted"):

@@ -11,8 +11,7 @@ from django.utils import timezone
 from capabilities.rules.refusal import Refusal
 from deployments.allocations.services.kept_containers import list_kept_containers
 from deployments.engine import provider
-from deployments.engine.advance import deployment_advance
-from deployments.engine.sweeps import list_expired_jobs
+from deployments.engine.advance import deployment_advance, list_expired_jobs
 from deployments.models import Allocation, AllocationSample, Deployment, Job
 from deployments.remote import allocation_behaviors, messages
 from deployments.remote.allocation_messages import UsageRequest

@@ -9,12 +9,12 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.allocations.services.retention import prune_replaced_instances
+from deployments.allocations.services.lifecycle import prune_replaced_instances
 from deployments.arrays.services import prune_old_arrays
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, AllocationAttempt, Array, Deployment, ResultsVersion
 from deployments.removal.services import prune_old_deployments
-from deployments.results.capacity import notify_of_full_store
+from deployments.results.retention import notify_of_full_store
 from deployments.results.rules.descriptions import Omission, OmissionKind
 from deployments.uploads.services import open_store_for_upload
 from deployments.volumes import removal as volume_removal

@@ -16,8 +16,8 @@ from deployments.rules.reasons import (
     read_oversize,
 )
 from deployments.rules.states import Status
-from deployments.statements.launch import DeadlinePassed, UnreadyService
 from deployments.statements.placement import build_placement_failure
+from deployments.statements.steps import DeadlinePassed, UnreadyService
 from workers.executors.base import Cause
 
 CPU = {

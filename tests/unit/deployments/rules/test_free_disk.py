@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from deployments.ensemble.model import ResourceSpec
 from deployments.rules.failures import build_failure_reason
-from deployments.rules.free_disk import DiskPool, DiskUse, choose_jobs_to_stop, estimate_disk_limit
 from deployments.rules.limit_hints import NO_SERIES, Series, suggest_duration, suggest_size
+from deployments.rules.limits import DiskPool, DiskUse, choose_jobs_to_stop, estimate_disk_limit
 from dmsweb.cli.help.table import strip_noun
 from dmsweb.pages.wording.commands import HintCommand, split_hint_commands
 from node.machines.rules.quantities import parse_bytes

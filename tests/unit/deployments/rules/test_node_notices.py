@@ -4,7 +4,7 @@ import random
 import pytest
 
 from capabilities.rules.statements import STATEMENT_TYPES, PlainText
-from deployments.remote.rules.reports import ObservedState, RemoteInstanceReport
+from deployments.remote.rules import ObservedState, RemoteInstanceReport
 from deployments.results.statements import ContinuesWithAttempt
 from deployments.rules.events import TEXT_MAX
 from deployments.rules.node_notices import dump_node_notices, has_node_notice, load_node_notices

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from deployments.rules.runtime import compute_max_duration_s, compute_runtime_limits
+from deployments.rules.demand import compute_max_duration_s, compute_runtime_limits
 from tests.support.deployments import factories
 
 

@@ -9,7 +9,7 @@ from capabilities.models import AuditEntry, Identity
 from capabilities.rules.refusal import Refusal
 from deployments.models import Array, Deployment, Secret
 from deployments.rules import states
-from deployments.secrets.numbered import KEPT_COUNT
+from deployments.secrets.behaviors import KEPT_COUNT
 from deployments.secrets.rules.registries import format_login_secret_name, parse_image_registry
 from deployments.secrets.services import (
     find_last_attempt_secrets,

@@ -18,7 +18,7 @@ from deployments.results.checkpoints import (
 )
 from deployments.results.rules.descriptions import AttemptResults
 from deployments.results.versions import record_results
-from deployments.shells.closing import (
+from deployments.shells.services import (
     close_shell_for_start,
     close_shell_if_unused,
     list_unsettled_shells,

@@ -6,7 +6,7 @@ from django.utils import timezone
 
 from capabilities.selectors import get_site_identity
 from deployments.engine.advance import deployment_advance
-from deployments.remote.services.part_requests import find_due_part_message
+from deployments.remote.services.part_messages import find_due_part_message
 from deployments.remote.services.parts import list_due_parts
 from deployments.removal import services
 from deployments.services.pause_marks import mark_asleep, set_off_hours

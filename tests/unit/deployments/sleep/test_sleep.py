@@ -13,10 +13,12 @@ from capabilities.models import Organisation, Team
 from capabilities.rules.refusal import Refusal
 from deployments.addresses.traffic import record_deployment_uses
 from deployments.chains.selectors import list_due_waiters
-from deployments.engine.advance import deployment_advance
+from deployments.engine.advance import (
+    deployment_advance,
+    handle_freed_resources,
+    list_advanceable_deployments,
+)
 from deployments.engine.desired_state import request_allocation_stop
-from deployments.engine.freed_resources import handle_freed_resources
-from deployments.engine.sweeps import list_advanceable_deployments
 from deployments.ensemble.parse import parse_ensemble
 from deployments.exec.rules import SshCommand
 from deployments.messages import After

@@ -20,7 +20,7 @@ from deployments.quotas.services import set_quota
 from deployments.rules.states import TransferState
 from deployments.transfers.incoming import prune_incoming_copies
 from deployments.transfers.services import delete_transfer_source, start_transfer
-from deployments.volumes import site_messages
+from deployments.volumes import messages as site_messages
 from deployments.worker_interfaces import ExecCommand, OpenFailedError
 from dmsweb.accounts.services import create_user
 from node.models import Node, Peer, Volume

@@ -5,8 +5,7 @@ from typing import Any
 
 import pytest
 
-from deployments.updates.rules.difference import Difference, add_downtime_reasons, diff_ensembles
-from deployments.updates.rules.fields import diff_fields
+from deployments.updates.rules.difference import Difference, add_downtime_reasons, diff_ensembles, diff_fields
 from dmsweb.cli.updates.differences import format_difference_lines
 from tests.support.deployments import factories
 from tests.support.deployments.scene import make_service, make_shop_ensemble

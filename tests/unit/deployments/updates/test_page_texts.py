@@ -11,7 +11,7 @@ from deployments.compose.translation import translate_compose
 from deployments.ensemble.document import serialize_ensemble
 from deployments.ensemble.parse import parse_ensemble
 from deployments.ensemble.text.editing import parse_literal_yaml
-from deployments.pages.rules.settings import (
+from deployments.pages.rules import (
     parse_variable_lines,
     read_service_settings,
     write_service_settings,

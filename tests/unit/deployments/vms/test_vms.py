@@ -15,7 +15,7 @@ from deployments.worker_interfaces import WORKER_INTERFACES
 from dmsweb.accounts.services import create_user
 from dmsweb.client.uploads.scan import scan_into_bundle
 from node.actors.invocation import invoke
-from node.actors.rules.impact import ASK, CONFIRM_HEADER, DELETES_FIELD
+from node.actors.rules.headers import ASK, CONFIRM_HEADER, DELETES_FIELD
 from node.models import Node
 from node.outside import OUTSIDE
 from tests.support.deployments import factories

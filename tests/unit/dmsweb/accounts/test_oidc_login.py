@@ -14,9 +14,8 @@ from capabilities.people.services import create_organisation, create_team
 from dmsweb.accounts.invitation.services import invite_person
 from dmsweb.accounts.models import User
 from dmsweb.accounts.roles import assign_role, get_role_name, save_role
-from dmsweb.accounts.rules.claims import verify_id_token
+from dmsweb.accounts.rules.claims import GroupRule, parse_group_rules, verify_id_token
 from dmsweb.accounts.rules.discovery import UntrustedProviderError, validate_discovery_document
-from dmsweb.accounts.rules.groups import GroupRule, parse_group_rules
 from tests.support.identity_provider import KEY_ID, run_identity_provider
 from tests.support.web.oidc_login import BACK, START, log_in, start_login
 from tests.support.web.people import PASSWORD

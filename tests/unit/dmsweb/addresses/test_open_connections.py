@@ -21,12 +21,12 @@ from capabilities.services import grant_capabilities
 from deployments.addresses.visits import ensure_web_address, issue_visit_ticket, redeem_visit_ticket
 from deployments.browse import responses
 from deployments.code import api as code_api
-from deployments.costs.views import tables
+from deployments.costs.views import months
 from deployments.exec.services import EXEC
 from deployments.models import Array, ExecSession, WebAddress
 from deployments.remote.services.grants import revoke_ensemble_access
 from deployments.selectors import deployment_get
-from deployments.volumes import site_messages as stored
+from deployments.volumes import messages as stored
 from deployments.worker_interfaces import WORKER_INTERFACES
 from dmsweb.accounts.models import ApiToken
 from dmsweb.accounts.roles import assign_role
@@ -34,7 +34,8 @@ from dmsweb.accounts.services import set_user_active
 from dmsweb.accounts.token.services import create_api_token, revoke_api_token
 from dmsweb.addresses import gate, http, middleware
 from dmsweb.api import uploads
-from dmsweb.sockets import terminal, watch
+from dmsweb.sockets import access as watch
+from dmsweb.sockets import terminal
 from dmsweb.sockets.urls import websocket_urlpatterns
 from node.actors.invocation import invoke
 from node.models import Peer
@@ -69,9 +70,9 @@ SERVED_BY = {
     "file": "deployments/browse/responses.py",
     "volume file": "deployments/browse/responses.py",
     "results": "deployments/results/views.py",
-    "array results": "deployments/arrays/pages/results.py",
+    "array results": "deployments/arrays/pages/views.py",
     "code": "deployments/code/api.py",
-    "costs": "deployments/costs/views/tables.py",
+    "costs": "deployments/costs/views/months.py",
     "upload": "dmsweb/api/uploads.py",
     "service stream": "dmsweb/addresses/middleware.py",
     "service socket": "dmsweb/addresses/middleware.py",
@@ -175,7 +176,7 @@ async def played(monkeypatch: pytest.MonkeyPatch, tmp_path: Any) -> AsyncIterato
         job = deployment_get(identity, key, to=EXEC)
         return SimpleNamespace(job=job, version=job.version)
 
-    monkeypatch.setattr(tables, "stream_text_file", endless)
+    monkeypatch.setattr(months, "stream_text_file", endless)
     monkeypatch.setattr(code_api, "get_code_version", find_code)
     monkeypatch.setattr(code_api, "pack_code", lambda code: iter([b"code"]))
     monkeypatch.setattr(live, "_get_publisher", lambda: SimpleNamespace(announce=announce))

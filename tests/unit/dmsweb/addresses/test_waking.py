@@ -13,7 +13,7 @@ from django.utils import timezone
 from deployments.addresses.traffic import find_busy_instances, load_last_uses, summarize_traffic
 from deployments.engine.update.active_update import set_replica_counts
 from deployments.models import Allocation, Deployment, ServiceToken, TrafficHour, WebAddress
-from dmsweb.addresses import meter, metered_request, middleware
+from dmsweb.addresses import meter, middleware
 from dmsweb.addresses.rules.use import PollDetector
 from dmsweb.asgi import application
 from node.actors.invocation import invoke
@@ -31,7 +31,7 @@ TAB = {"sec-fetch-dest": "empty", "sec-fetch-site": "same-origin"}
 
 @pytest.fixture(autouse=True)
 def quick_meter(monkeypatch):
-    monkeypatch.setattr(metered_request, "METER", meter.TrafficMeter())
+    monkeypatch.setattr(meter, "METER", meter.TrafficMeter())
     monkeypatch.setattr(meter, "INTERVAL_S", 0.05)
 
 
@@ -210,7 +210,7 @@ async def test_repeated_polling_by_a_browser_tab_does_not_count_as_use(shop):
 
     async def last_use_after(path, headers, method="GET"):
         assert (await make_visitor().request(method, path, headers=headers)).is_success
-        await metered_request.METER._storing
+        await meter.METER._storing
         return load_last_uses([shop.row.pk])[shop.row.pk]
 
     await last_use_after("/lab/api/workspaces/default", TAB, "PUT")

@@ -10,7 +10,7 @@ import pytest
 import uvicorn
 
 from capabilities.config.numbers import NUMBERS
-from dmsweb.api.bandwidth import MEASUREMENTS, PATH, BandwidthProbeMiddleware
+from dmsweb.api.actor import MEASUREMENTS, PATH, BandwidthProbeMiddleware
 from dmsweb.api.limits import BodyLimit
 from node.peers.rules.delivery import Unreachable
 from tests.support.services import wait_for

@@ -12,9 +12,13 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment, ResultsVersion
 from deployments.rules.states import Resume
 from dmsweb.backup import archive
-from dmsweb.backup.datasets import collect_dataset_files, unpack_datasets
-from dmsweb.backup.rows import collect_uploaded_files, list_results_digests
-from dmsweb.backup.running_jobs import adopt_saved_checkpoints
+from dmsweb.backup.rows import (
+    adopt_saved_checkpoints,
+    collect_dataset_files,
+    collect_uploaded_files,
+    list_results_digests,
+    unpack_datasets,
+)
 from dmsweb.backup.writer import link_files
 from dmsweb.client.uploads.scan import scan_into_bundle
 from tests.support.deployments import factories

@@ -9,17 +9,18 @@ from dmsweb.backup import tasks
 from dmsweb.launch.doctor.backups import check_backup_status
 from node.actors.invocation import invoke
 from node.backups.models import BackupRepository, BackupRun, Snapshot
-from node.backups.rules.snapshots import ListedSnapshot
-from node.backups.rules.tags import SnapshotTags
-from node.backups.runs import (
+from node.backups.rules import ListedSnapshot, SnapshotTags
+from node.backups.services import (
+    build_volume_snapshot_tags,
+    expire_snapshots,
     finish_backup_run,
+    read_site_did_column,
     request_backup_run,
     request_due_backup_runs,
     requeue_backup_run,
     start_next_backup_run,
+    sync_snapshot_rows,
 )
-from node.backups.services import build_volume_snapshot_tags, read_site_did_column
-from node.backups.snapshots import expire_snapshots, sync_snapshot_rows
 from node.models import Volume
 from node.notices.models import Notice
 

@@ -10,7 +10,7 @@ from deployments.bids.rules.request import RequestedEnsemble
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Bid, Deployment
 from deployments.plans.plan import plan_placement
-from deployments.remote.services.received_requests import respond_to_bid_request
+from deployments.remote.services.bids import respond_to_bid_request
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.main import run
 from node.models import Allowance, NodeEvent

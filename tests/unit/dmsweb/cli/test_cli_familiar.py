@@ -12,8 +12,7 @@ from hypothesis import strategies as st
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.arrays.queries import LIST
 from dmsweb.cli.common.command_line import get_split_arguments
-from dmsweb.cli.common.listing import fit_rows_to_width
-from dmsweb.cli.common.output import EXIT_TIMED_OUT
+from dmsweb.cli.common.output import EXIT_TIMED_OUT, fit_rows_to_width
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.exec.execute import EXEC
 from dmsweb.cli.main import run

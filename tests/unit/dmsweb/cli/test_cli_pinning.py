@@ -15,7 +15,7 @@ from websockets.sync.client import connect
 
 from capabilities.rules.certificate_pins import split_pinned_link
 from capabilities.rules.refusal import Refusal
-from dmsweb.accounts.device.links import build_login_link
+from dmsweb.accounts.device.services import build_login_link
 from dmsweb.cli.accounts import login
 from dmsweb.cli.common.session import Session, use_saved_login
 from dmsweb.cli.exec.terminal import connect_site_websocket

@@ -17,7 +17,7 @@ from dmsweb.cli.common.output import ERASE, Output
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.common.signing import resolve_destination
 from dmsweb.cli.images.local_image import explain_local_image
-from dmsweb.cli.run.start_progress import StartProgress
+from dmsweb.cli.run.output import StartProgress
 from dmsweb.home import Home
 from node.images.models import Image
 from node.models import Node

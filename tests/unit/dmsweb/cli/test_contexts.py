@@ -11,10 +11,10 @@ from capabilities.rules.refusal import Refusal
 from deployments.ensemble.parse import parse_ensemble
 from deployments.formats.ignore import IgnorePatterns
 from dmsweb.client.selection.complete import select_build_context
-from dmsweb.client.uploads.build_contexts import make_context_packer, substitute_context_digests
+from dmsweb.client.uploads.ensemble_file import make_context_packer, substitute_context_digests
 from dmsweb.client.uploads.scan import scan_into_bundle
 from dmsweb.client.uploads.uploads import Uploads
-from workers.uploads.context import BundleBuildContext
+from workers.uploads.inputs import BundleBuildContext
 from workers.uploads.store import BundleStore
 
 TEXT = """\

@@ -16,7 +16,7 @@ from deployments.formats.entries import (
 )
 from dmsweb.client.selection.complete import select_build_context
 from dmsweb.client.uploads.scan import scan_into_bundle
-from workers.uploads.context import BundleBuildContext
+from workers.uploads.inputs import BundleBuildContext
 from workers.uploads.store import BundleStore
 from workers.uploads.trees import ensure_bundle_tree
 

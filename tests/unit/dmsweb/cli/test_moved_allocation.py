@@ -31,7 +31,7 @@ from tests.support.rows import create_instance_row
 from tests.support.web.moved_deployment import MovedDeployment, create_moved_deployment
 from tests.support.web.remote_rows import SpreadDeployment
 from workers.logs import source
-from workers.streams import stream_requests
+from workers.streams import node as stream_requests
 
 pytestmark = pytest.mark.ci
 

@@ -9,7 +9,7 @@ import pytest
 
 from capabilities.rules.refusal import Refusal
 from deployments.rules.overrides import Setting
-from dmsweb.cli.common.reset_option import SETTING_BY_OPTION, build_reset_fields
+from dmsweb.cli.common.deploy_options import SETTING_BY_OPTION, build_reset_fields
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.main import run
 from dmsweb.cli.updates.updates import confirm_discarding_files

@@ -17,9 +17,10 @@ from capabilities.rules.refusal import Refusal
 from deployments.formats.bundle import Bundle, compute_chunk_digest
 from deployments.formats.entries import BUNDLE_CHUNK_BYTES, FILE, FOLDER, LINK, NS, ROOT, BundleEntry
 from dmsweb.client.selection.upload import UploadOptions, select_upload
-from dmsweb.client.uploads import change_times, scan
+from dmsweb.client.uploads import hash_cache as change_times
+from dmsweb.client.uploads import scan
 from dmsweb.client.uploads import upload as uploading
-from dmsweb.client.uploads.change_times import TICK_NS
+from dmsweb.client.uploads.hash_cache import TICK_NS
 from dmsweb.client.uploads.scan import scan_into_bundle
 from tests.support.services import wait_for
 from tests.support.storage.file_store import read_files

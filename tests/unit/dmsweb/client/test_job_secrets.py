@@ -8,7 +8,7 @@ import pytest
 from dotenv import load_dotenv
 
 from dmsweb.client.errors import InvalidArgument
-from dmsweb.client.job_secrets import read_secret_values
+from dmsweb.client.task_preparation import read_secret_values
 
 
 def test_shell_comes_before_the_dotenv_of_the_project(

@@ -11,7 +11,7 @@ from deployments.logs.rules.cursor import MARK_NS, SECOND_NS
 from deployments.logs.rules.frames import NOTICE, TEXT, Frame
 from deployments.logs.rules.query import parse_log_query
 from deployments.logs.rules.text import LogPiece, render_log
-from dmsweb.client.log_position import LogPosition
+from dmsweb.client.attempt_log import LogPosition
 
 START_NS = 1_800_000_000 * SECOND_NS
 LINES = [b"\n", b"same\n", b"caf\xe9\0\n", b"10%\r20%\r\n", b"2027-01-01T00:00:00.000000Z its own time\n"]

@@ -13,16 +13,15 @@ from deployments.ensemble.job_defaults import GETS_PRIVATE_RESULTS
 from deployments.formats.selection.local_git_rules import LOCAL_GIT_RULES
 from deployments.formats.selection.model import Selection
 from dmsweb.cli.common.output import Output
-from dmsweb.client.history.database import FILE, open_history
+from dmsweb.client.history.database import FILE, FolderNotes, open_history
 from dmsweb.client.history.jobs import JobRecord, find_job, save_job
-from dmsweb.client.history.notes import FolderNotes
 from dmsweb.client.history.results import read_stamp
-from dmsweb.client.rerun import superseded
-from dmsweb.client.rerun.unfetched import bring_missing_results
-from dmsweb.client.scripts import project_upload, submission
+from dmsweb.client.rerun import earlier_results
+from dmsweb.client.rerun.earlier_results import bring_missing_results
+from dmsweb.client.scripts import submission
 from dmsweb.client.scripts.lender import Lender
-from dmsweb.client.scripts.project_upload import RunCircumstances, select_project_upload
 from dmsweb.client.scripts.script_run import ScriptOptions, ScriptRun
+from dmsweb.client.scripts.submission import RunCircumstances, select_project_upload
 from dmsweb.client.selection.upload import (
     SelectedUpload,
     UploadOptions,
@@ -224,7 +223,7 @@ def test_pattern_that_names_many_ignored_files_takes_linear_time(laptop, capfd):
 
 
 def test_large_results_are_named_before_they_first_travel(laptop, monkeypatch, capfd):
-    monkeypatch.setattr(project_upload, "LARGE_RESULTS_BYTES", 5)
+    monkeypatch.setattr(submission, "LARGE_RESULTS_BYTES", 5)
     laptop.receive("a", "train.py", "there/model=123456", site=FRIEND.did)
     assert laptop.send(lender=FRIEND) and not laptop.questions
     laptop.receive("b", "train.py", "here/model=123456")
@@ -250,9 +249,9 @@ def test_continued_job_learns_what_was_deleted_or_edited_since_it_began(laptop, 
     laptop.select()
 
     arguments = (laptop.session.home, laptop.top, "a", began_at)
-    assert superseded.list_superseded_paths(*arguments) == ["out", "runs/bad%201", "runs/edited"]
-    monkeypatch.setattr(superseded, "PATHS_MAX", 2)
-    assert superseded.list_superseded_paths(*arguments) == ["out", "runs"]
+    assert earlier_results.list_superseded_paths(*arguments) == ["out", "runs/bad%201", "runs/edited"]
+    monkeypatch.setattr(earlier_results, "PATHS_MAX", 2)
+    assert earlier_results.list_superseded_paths(*arguments) == ["out", "runs"]
 
 
 @pytest.mark.parametrize("key", ["prepare", "aaaaaaaa"])

@@ -25,8 +25,8 @@ from dmsweb.client.selection.complete import (
 )
 from dmsweb.client.selection.local_folder import LocalFolder
 from dmsweb.client.selection.upload import UploadOptions, select_upload
-from dmsweb.client.uploads.change_times import ChangeTimes
-from dmsweb.client.volumes.selection import read_exclusions
+from dmsweb.client.uploads.hash_cache import ChangeTimes
+from dmsweb.client.volumes.sync import read_exclusions
 from dmsweb.home import Home
 from tests.support.downloads import download_archive
 from tests.support.folders import list_sent_files, write_files

@@ -16,9 +16,8 @@ from websockets.sync.server import ServerConnection, serve
 
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployments.waiting import EventPrinter
-from dmsweb.client import live_updates, waiting
-from dmsweb.client.live_updates import LiveSubscription
-from dmsweb.client.waiting import watch_site
+from dmsweb.client import waiting
+from dmsweb.client.waiting import LiveSubscription, watch_site
 from dmsweb.home import Home
 from tests.support.flaky_link import run_flaky_link
 
@@ -57,8 +56,8 @@ class LiveServer:
 def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[LiveServer]:
     monkeypatch.setenv("no_proxy", "127.0.0.1")
     monkeypatch.setattr(waiting, "POLL_S", 0.001)
-    monkeypatch.setattr(live_updates, "RECHECK_S", math.inf)
-    monkeypatch.setattr(live_updates, "HANDSHAKE_TIMEOUT_S", TIMEOUT_S)
+    monkeypatch.setattr(waiting, "RECHECK_S", math.inf)
+    monkeypatch.setattr(waiting, "HANDSHAKE_TIMEOUT_S", TIMEOUT_S)
     live = LiveServer()
     with serve(live.handle_socket, "127.0.0.1", 0, process_request=live.check_handshake) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
@@ -92,7 +91,7 @@ def test_burst_of_updates_wakes_the_wait_once(site: LiveServer) -> None:
 
 
 def test_lost_update_only_delays_the_read(site: LiveServer, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(live_updates, "RECHECK_S", 0.01)
+    monkeypatch.setattr(waiting, "RECHECK_S", 0.01)
     assert list(islice(watch_site(site.session, GROUP, count().__next__), 4)) == [0, 1, 2, 3]
 
 
@@ -101,15 +100,15 @@ def test_wait_polls_without_a_subscription(
     site: LiveServer, monkeypatch: pytest.MonkeyPatch, fault: str
 ) -> None:
     site.fault = fault
-    monkeypatch.setattr(live_updates, "RECONNECT_S", math.inf)
+    monkeypatch.setattr(waiting, "RECONNECT_S", math.inf)
     if fault == "silent":
-        monkeypatch.setattr(live_updates, "HANDSHAKE_TIMEOUT_S", 0.1)
+        monkeypatch.setattr(waiting, "HANDSHAKE_TIMEOUT_S", 0.1)
     assert list(islice(watch_site(site.session, GROUP, count().__next__), 4)) == [0, 1, 2, 3]
     assert site.handshakes <= 1
 
 
 def test_subscription_returns_after_a_restart(site: LiveServer, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(live_updates, "RECONNECT_S", 0)
+    monkeypatch.setattr(waiting, "RECONNECT_S", 0)
     with closing(LiveSubscription(site.session, GROUP)) as subscription:
         assert subscription.wait_for_change(0)
         site.sockets[0].close()
@@ -122,8 +121,8 @@ def test_subscription_returns_after_a_restart(site: LiveServer, monkeypatch: pyt
 def test_subscription_drops_a_connection_that_has_gone_silent(
     site: LiveServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(live_updates, "RECHECK_S", 0)
-    monkeypatch.setattr(live_updates, "RECONNECT_S", 0)
+    monkeypatch.setattr(waiting, "RECHECK_S", 0)
+    monkeypatch.setattr(waiting, "RECONNECT_S", 0)
     with run_flaky_link(site.session.url) as link:
         site.session.url = link.url
         with closing(LiveSubscription(site.session, GROUP)) as subscription:

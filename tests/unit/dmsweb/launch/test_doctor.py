@@ -12,17 +12,7 @@ from typing import ClassVar
 import pytest
 
 from dmsweb.home import Home
-from dmsweb.launch.doctor import (
-    containers,
-    gpu,
-    host,
-    identity,
-    programs,
-    run_machine_checks,
-    sandbox,
-    setups,
-    wsl,
-)
+from dmsweb.launch.doctor import containers, gpu, host, identity, network, run_machine_checks, sandbox, setups
 from dmsweb.launch.doctor.check import find_command_error
 from dmsweb.launch.processes import table
 from dmsweb.launch.report import StartupError
@@ -51,19 +41,19 @@ def test_a_missing_network_program_is_named_with_its_package(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, program: str, package: str
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
-    monkeypatch.setattr(programs, "SBIN_PATH", str(tmp_path))
-    for name in (*programs.ROUTER, programs.CARRIER):
+    monkeypatch.setattr(network, "SBIN_PATH", str(tmp_path))
+    for name in (*network.ROUTER, network.CARRIER):
         (tmp_path / name).touch(0o755)
-    assert programs.check_network_programs().ok
+    assert network.check_network_programs().ok
     (tmp_path / program).unlink()
-    check = programs.check_network_programs()
+    check = network.check_network_programs()
     assert (check.ok, check.hint) == (False, f"apt-get install {package}")
     assert ("no firewall" in check.cost) is (program == "nft")
 
 
 def test_doctor_looks_for_the_programs_that_the_images_need() -> None:
-    assert router.IMAGE.needed == programs.ROUTER
-    assert programs.FIREWALL.items() <= watchdog.IMAGE.needed.items()
+    assert router.IMAGE.needed == network.ROUTER
+    assert network.FIREWALL.items() <= watchdog.IMAGE.needed.items()
 
 
 def test_unreachable_docker_host_is_reported_with_a_hint(
@@ -131,11 +121,11 @@ def test_doctor_warns_when_docker_bypasses_ufw(engine_facts, monkeypatch, tmp_pa
 
 def list_wsl_hints(root, home=None):
     write_file(root / "proc/sys/kernel/osrelease", "6.6.87.2-microsoft-standard-WSL2\n")
-    return {check.name: check.hint for check in wsl.check_wsl(Home(home or root), root) if not check.ok}
+    return {check.name: check.hint for check in setups.check_wsl(Home(home or root), root) if not check.ok}
 
 
 def test_wsl_check_requires_systemd_a_linux_home_and_no_linux_gpu_driver(tmp_path):
-    assert wsl.check_wsl(Home(tmp_path), tmp_path) == []
+    assert setups.check_wsl(Home(tmp_path), tmp_path) == []
     assert "systemd=true" in list_wsl_hints(tmp_path)["wsl"]
     (tmp_path / "run/systemd/system").mkdir(parents=True)
     assert list_wsl_hints(tmp_path) == {}
@@ -404,5 +394,5 @@ def test_identity_provider_check_reports_each_misconfiguration(monkeypatch: pyte
 
 def test_doctor_checks_for_the_programs_that_the_router_image_needs():
     # The doctor runs before the environment exists, so it cannot import the executors' lists.
-    assert (programs.ROUTER, programs.CARRIER) == (router.PROGRAMS, router.WIREGUARD_GO)
-    assert programs.FIREWALL.items() <= watchdog.IMAGE.needed.items()
+    assert (network.ROUTER, network.CARRIER) == (router.PROGRAMS, router.WIREGUARD_GO)
+    assert network.FIREWALL.items() <= watchdog.IMAGE.needed.items()

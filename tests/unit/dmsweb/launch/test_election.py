@@ -12,7 +12,7 @@ from dmsweb.launch.hosts.election import Election, ElectionOutcome
 from dmsweb.launch.hosts.elector import Elector
 from dmsweb.launch.roles import WorkerRole
 from dmsweb.launch.supervisor import Supervisor, SupervisorOptions
-from node.hosts.rules.lease import read_boot_clock_s
+from node.hosts.rules import read_boot_clock_s
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from dmsweb.cli.main import run
 from dmsweb.launch.doctor.firewall import check_firewall_status
 from node.actors import invocation
 from node.firewall.behaviors import ACCEPT, SET, STATUS
-from node.firewall.rules.egress import FirewallVerification
+from node.firewall.rules.policy import FirewallVerification
 from node.firewall.services import record_firewall_verification
 from node.models import FirewallRule, Peer
 from tests.support.deployments.guest_jobs import create_known_site

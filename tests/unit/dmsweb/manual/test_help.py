@@ -8,9 +8,15 @@ from urllib.parse import urlsplit
 import pytest
 from django.urls import resolve
 
-from dmsweb.manual.contents import CONTENTS, load_chapters, map_attachments, map_page_sources
-from dmsweb.manual.pages import load_manual_page, parse_manual_page
-from dmsweb.manual.search import search_manual
+from dmsweb.manual.pages import (
+    CONTENTS,
+    load_chapters,
+    load_manual_page,
+    map_attachments,
+    map_page_sources,
+    parse_manual_page,
+    search_manual,
+)
 from tests.support.require import ROOT
 from tests.support.web.people import People
 

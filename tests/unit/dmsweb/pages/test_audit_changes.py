@@ -20,7 +20,7 @@ from capabilities.token.rules.tokens import TokenList, issue_token
 from deployments.models import Deployment
 from dmsweb.accounts.models import ApiToken, User
 from dmsweb.cli.main import run
-from dmsweb.pages.sentences import Span, build_audit_sentence
+from dmsweb.pages.audit import Span, build_audit_sentence
 from node.actors.invocation import invoke
 from node.actors.registry import REGISTRY
 from node.models import Node

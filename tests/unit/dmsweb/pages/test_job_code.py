@@ -14,14 +14,14 @@ from asgiref.sync import async_to_sync
 
 from capabilities.config.numbers import NUMBERS
 from deployments.code.rules import retention
-from deployments.comparisons import code_marks
-from deployments.comparisons.rules.code import OLDER_CODE, OUTDATED_TASK, UNKNOWN_CODE
+from deployments.comparisons import services as code_marks
+from deployments.comparisons.rules import OLDER_CODE, OUTDATED_TASK, UNKNOWN_CODE
 from deployments.ensemble.workload.python import PythonEnvironment
 from deployments.formats.archives import open_chunk_stream
 from deployments.models import Allocation, AllocationAttempt, Deployment, ResultsVersion
-from deployments.results.job_folder import JobFolderReader
 from deployments.results.job_results import JobResults
 from deployments.results.listing import PathInfo
+from deployments.results.reader import JobFolderReader
 from deployments.results.rules.descriptions import AttemptResults
 from deployments.results.versions import record_results
 from deployments.rules.pins import dump_pins, load_pins
@@ -38,8 +38,7 @@ from tests.support.folders import write_files
 from tests.support.results import build_version, read_files, store_results
 from tests.support.web.arrays import create_array, executors_and_no_probe
 from workers.browse.local_process import FileProcess, build_program_argument
-from workers.results.archive_import import import_archive
-from workers.results.builder import ResultsBuilder
+from workers.results.builder import ResultsBuilder, import_archive
 from workers.results.restoring import build_change_filter
 from workers.results.store import ResultsStore, open_version
 from workers.uploads import cleanup

@@ -14,9 +14,10 @@ from django.utils import timezone
 from capabilities.rules.refusal import Refusal
 from deployments.browse.services import FileBrowser
 from deployments.comparisons import summaries
-from deployments.comparisons.rules.goals import choose_default_metric, guess_goal
-from deployments.comparisons.rules.parameters import (
+from deployments.comparisons.rules import (
+    choose_default_metric,
     drop_repeated_parameters,
+    guess_goal,
     keep_differences,
     list_parameters,
 )

@@ -12,8 +12,8 @@ from deployments.app_templates.rules import DATASETS, FOLDER, extract_template_v
 from deployments.engine.advance import deployment_advance
 from deployments.models import Array, Dataset, Deployment
 from deployments.pages.form.draft import find_site_template
-from deployments.pages.form.mounts import MountRow
 from deployments.pages.form.rules import Fit
+from deployments.pages.form.sections import MountRow
 from node.models import Node, Volume
 from node.outside import OUTSIDE
 from tests.support.web.deployment_form import NEW, SUMMARY, get_main_allocation, make_form_data

@@ -12,7 +12,7 @@ from capabilities.rules.statements import PlainText
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, AllocationSample, Bid, BidRequest, Deployment, DeploymentEvent
 from deployments.pages.examples import extract_leading_comment, load_examples
-from deployments.pages.rules.progress import build_launch_steps
+from deployments.pages.rules import build_launch_steps
 from deployments.services.timeline import record_timeline_event
 from node.models import Node
 from tests.support.deployments.factories import GIB, make_allocation, make_ensemble

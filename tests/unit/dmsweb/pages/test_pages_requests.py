@@ -14,7 +14,7 @@ from capabilities.models import Identity
 from deployments.bids.rules.request import RequestedEnsemble
 from deployments.bids.selectors import derive_bid_outcome
 from deployments.models import Bid, BidRequest, Deployment
-from deployments.remote.services.received_requests import RECEIVED_REQUESTS_GROUP, respond_to_bid_request
+from deployments.remote.services.bids import RECEIVED_REQUESTS_GROUP, respond_to_bid_request
 from node.models import Node, Peer
 from node.outside import OUTSIDE
 from tests.support.deployments.factories import make_allocation, make_ensemble, parse_or_refuse
@@ -107,7 +107,7 @@ def test_answered_bid_request_updates_open_pages(
 ) -> None:
     told: list[str] = []
     monkeypatch.setattr(
-        "deployments.remote.services.received_requests.publish_live_update",
+        "deployments.remote.services.bids.publish_live_update",
         lambda *groups: told.extend(groups),
     )
     ask(lab, "ab" * 32)

@@ -25,7 +25,7 @@ from capabilities.services import (
     remove_root_anchor,
 )
 from capabilities.token.rules.tokens import issue_token
-from deployments.graph.rules.drawing import Curve, GraphEdge, Vertex, VertexAllocation, draw_ensemble_graph
+from deployments.graph.rules import Curve, GraphEdge, Vertex, VertexAllocation, draw_ensemble_graph
 from deployments.models import Deployment, Job, Part, Version
 from deployments.remote.selectors import list_running_jobs
 from node.models import ShownToken

@@ -9,7 +9,7 @@ from django.utils import timezone
 from capabilities.rules.statements import PlainText
 from deployments.engine.advance import deployment_advance
 from deployments.models import AllocationSample, Deployment
-from deployments.pages.rules.load import ReplicaReading, compute_service_load
+from deployments.pages.rules import ReplicaReading, compute_service_load
 from deployments.rules.events import EventKind
 from deployments.services.timeline import record_timeline_event
 from deployments.updates.rules.text_diff import compute_text_difference

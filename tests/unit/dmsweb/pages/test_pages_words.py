@@ -10,6 +10,7 @@ from capabilities.rules.units import GIB
 from deployments.models import Allocation, Bid, Deployment
 from dmsweb.pages.templatetags.dms import middle, sentence, short_ids
 from node.models import Reservation
+from node.pages.rules.charts import Meter
 from node.pages.rules.formats import (
     format_core_number,
     format_gib,
@@ -17,7 +18,6 @@ from node.pages.rules.formats import (
     format_time_span,
     shorten_id,
 )
-from node.pages.rules.meters import Meter
 from node.pages.rules.states import (
     ACTIONS,
     STATES,

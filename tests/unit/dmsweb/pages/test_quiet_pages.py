@@ -10,10 +10,9 @@ from capabilities.rules.statements import PlainText
 from deployments.compose import compose_fields
 from deployments.compose.translation import translate_compose
 from deployments.engine.advance import deployment_advance
-from deployments.jobs.rules.repetitions import drop_repeated_events
-from deployments.jobs.rules.timeline_text import describe_job_event, describe_job_events
+from deployments.jobs.rules.timeline_text import describe_job_event, describe_job_events, drop_repeated_events
 from deployments.models import Deployment
-from deployments.pages.rules.compose_help import FILE_KEYS, SERVICE_KEYS
+from deployments.pages.rules import FILE_KEYS, SERVICE_KEYS
 from deployments.results.statements import ResultsStored
 from deployments.rules.events import EventKind
 from deployments.rules.failures import Cause

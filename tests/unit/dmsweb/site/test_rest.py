@@ -16,7 +16,7 @@ from deployments import models as work
 from dmsweb.celery import app
 from dmsweb.home import Home
 from node import models as machine
-from node.firewall.rules.egress import FirewallVerification
+from node.firewall.rules.policy import FirewallVerification
 from node.wake import format_node_queue
 from node.workers import delay
 from tests.support.node.hardware import make_node
@@ -24,6 +24,7 @@ from tests.support.web.generated_requests import block_outside_access, create_ro
 from workers.executors.base import ExecutorError
 from workers.firewall.firewall import FirewallFindings
 from workers.firewall.watch import FirewallWatch
+from workers.runtime.beat import _build_query, load_subjects
 from workers.runtime.periodic import (
     PAUSE_HEADER,
     SENT_HEADER,
@@ -32,7 +33,6 @@ from workers.runtime.periodic import (
     record_queue_deadline,
 )
 from workers.runtime.schedule import BEAT_SCHEDULE, SUBJECTS, Subject
-from workers.runtime.subjects import _build_query, load_subjects
 
 
 def list_awake_sweeps(node: machine.Node) -> set[str]:

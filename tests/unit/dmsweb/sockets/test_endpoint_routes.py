@@ -7,7 +7,7 @@ import pytest
 from asgiref.sync import async_to_sync
 from asgiref.testing import ApplicationCommunicator
 
-from dmsweb.sockets.endpoint_routes import HANDLE_PATH, serve_endpoint_request
+from dmsweb.sockets.tunnels import HANDLE_PATH, serve_endpoint_request
 from node.peers.rules.delivery import UNKNOWN_ENDPOINT_CODE
 from node.peers.services.hello import HELLO
 from tests.support.node.messaging import Sender, create_local_site

@@ -13,7 +13,7 @@ from dmsweb.accounts.roles import assign_role
 from dmsweb.accounts.services import set_user_active, set_user_password
 from dmsweb.accounts.token.services import create_api_token, revoke_api_token
 from dmsweb.asgi import application
-from dmsweb.sockets.watch import ACCESS_ENDED
+from dmsweb.sockets.access import ACCESS_ENDED
 from node.pages import live
 from node.pages.live import format_account_group
 from tests.support.web.people import PASSWORD
@@ -153,7 +153,7 @@ def test_flush_waits_until_everything_is_published():
 async def test_periodic_recheck_closes_the_socket_if_the_notification_was_lost(people, monkeypatch):
     from dataclasses import replace
 
-    from dmsweb.sockets import watch as watched
+    from dmsweb.sockets import access as watched
 
     monkeypatch.setattr(watched, "NUMBERS", replace(NUMBERS, socket_recheck_s=0.05))
     socket = by_cookie(await sync_to_async(people.client)("bob"))

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.testbed.rules.links import (
+from dmsweb.testbed.rules import (
     CUT,
     SLOW,
     LinkConditions,

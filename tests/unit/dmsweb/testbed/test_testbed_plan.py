@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dmsweb.testbed.rules.plan import (
+from dmsweb.testbed.rules import (
     HUB,
     MACHINE,
     NETWORKS,

@@ -19,8 +19,7 @@ from node.actors.dispatch import LIMITER
 from node.actors.invocation import receive
 from node.actors.refusal_limiter import RefusalLimiter
 from node.actors.rules.handle import Handle
-from node.actors.rules.limits import ConcurrencyLimits
-from node.actors.rules.mailbox import Mailbox
+from node.actors.rules.limits import ConcurrencyLimits, Mailbox
 from tests.support.node.messaging import DAY_NS, NS, Sender, create_local_site, parse_reply
 
 pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]

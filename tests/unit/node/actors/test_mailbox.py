@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from node.actors.rules.mailbox import Mailbox
+from node.actors.rules.limits import Mailbox
 
 WAIT_S = 10
 
@@ -102,7 +102,7 @@ def test_one_sender_cannot_fill_the_mailbox() -> None:
 
 
 def test_idle_thread_closes_its_connections_and_keeps_running(monkeypatch):
-    monkeypatch.setattr("node.actors.rules.mailbox.IDLE_S", 0.01)
+    monkeypatch.setattr("node.actors.rules.limits.IDLE_S", 0.01)
     closed = threading.Event()
     box = Mailbox(4, 1, closing=closed.set)
     box.put(dict).result(10)

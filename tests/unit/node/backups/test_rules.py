@@ -8,17 +8,19 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from node.backups.rules.keep_policy import KeepPolicy, select_snapshots_to_keep
-from node.backups.rules.location import (
+from node.backups.rules import (
+    KeepPolicy,
+    ListedSnapshot,
     RepositoryAddress,
     RepositoryKind,
     RepositoryLocation,
+    SnapshotTags,
+    build_restic_refusal,
     parse_repository_address,
     parse_ssh_host_key,
+    select_site_snapshot,
+    select_snapshots_to_keep,
 )
-from node.backups.rules.restic_errors import build_restic_refusal
-from node.backups.rules.snapshots import ListedSnapshot, select_site_snapshot
-from node.backups.rules.tags import SnapshotTags
 
 NOW = datetime(2026, 3, 18, 12, tzinfo=UTC)
 USUAL = KeepPolicy(7, 4, 6, timedelta(hours=48))

@@ -6,8 +6,7 @@ import pytest
 from hypothesis import given, seed
 from hypothesis import strategies as st
 
-from node.firewall.rules.egress import FirewallOpening
-from node.firewall.rules.openings import format_opening, parse_opening
+from node.firewall.rules.policy import FirewallOpening, format_opening, parse_opening
 
 NETWORKS = st.builds(IPv4Network, st.tuples(st.integers(0, 2**32 - 1), st.integers(0, 32)), st.just(False))
 OPENINGS = st.builds(FirewallOpening, NETWORKS) | st.builds(

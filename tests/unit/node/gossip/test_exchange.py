@@ -21,13 +21,18 @@ from deployments.bids.services.rounds import REQUEST
 from deployments.lending.selectors import list_borrowing_sites
 from node.actors.actor import get_local_actor
 from node.gossip.messages import GOSSIP, GossipResponse
-from node.gossip.rules.records import SignedRecord, SiteRecord
-from node.gossip.services.exchange import run_gossip_round
+from node.gossip.rules import SignedRecord, SiteRecord
+from node.gossip.services import run_gossip_round
 from node.models import Outgoing, Peer, PeerEvent
 from node.peers.rules.invitations import TOPICS
 from node.peers.rules.membership import MEMBER_CAPABILITIES, Membership
-from node.peers.selectors.agreements import has_portable_delegation, list_sites_allowing, load_peer_agreements
-from node.peers.selectors.pools import list_fellow_members, load_own_memberships
+from node.peers.selectors.agreements import (
+    has_portable_delegation,
+    list_fellow_members,
+    list_sites_allowing,
+    load_own_memberships,
+    load_peer_agreements,
+)
 from node.peers.services import invitations as joining
 from node.peers.services.peers import record_peer_failure
 from node.peers.services.pools import accept_own_membership, remove_former_members, store_own_membership

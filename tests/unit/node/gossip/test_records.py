@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.gossip.messages import GossipResponse
-from node.gossip.rules.records import SignedRecord, SiteRecord
+from node.gossip.rules import SignedRecord, SiteRecord
 from node.peers.rules.membership import CHAIN_MAX
 from tests.support.node.fake_site import FakeSite
 from tests.support.node.messaging import Sender

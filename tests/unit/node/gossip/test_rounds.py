@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from capabilities.config.numbers import NUMBERS
-from node.gossip.rules.rounds import choose_newer_records, choose_partners
+from node.gossip.rules import choose_newer_records, choose_partners
 
 pytestmark = pytest.mark.ci
 SEEDS = range(5)

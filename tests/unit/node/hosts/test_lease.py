@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from capabilities.config.numbers import NUMBERS, Numbers
-from node.hosts.rules.lease import MIN_POLLS_BEFORE_TAKEOVER, LeaderCandidate, LeaderLease
+from node.hosts.rules import MIN_POLLS_BEFORE_TAKEOVER, LeaderCandidate, LeaderLease
 
 HELD = LeaderLease(term=3, counter=7, holder="one")
 

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from node.hosts.rules.survival import DatabaseTopology, HostFacts, SiteDependency, list_host_loss_risks
+from node.hosts.rules import DatabaseTopology, HostFacts, SiteDependency, list_host_loss_risks
 
 ONE, TWO, THREE = HOSTS = [HostFacts(f"host{number}", f"10.0.0.{number}", True) for number in (1, 2, 3)]
 PATRONI = DatabaseTopology(

@@ -6,8 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from node.logger.rules.responses import BatchOutcome, parse_batch_response
-from node.logger.rules.sender import LogQueue, LogSender
+from node.logger.rules.sender import BatchOutcome, LogQueue, LogSender, parse_batch_response
 from node.logger.rules.settings import LoggerConfig
 from tests.support.elastic import Elastic, run_elastic
 from tests.support.services import wait_for

@@ -12,12 +12,12 @@ from django.utils import timezone
 from capabilities import services
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Anchor
-from node.firewall.rules.egress import FirewallVerification
+from node.firewall.rules.policy import FirewallVerification
 from node.firewall.services import record_firewall_verification, set_firewall_waiver
 from node.models import Peer
 from node.notices import alarms
 from node.notices.models import Notice
-from node.notices.rules.alarms import CertificateValidity, compute_disk_used_percent
+from node.notices.rules import CertificateValidity, compute_disk_used_percent
 from node.outside import OUTSIDE
 from node.peers.rules.delivery import Unreachable
 from node.peers.services.peers import upsert_peer

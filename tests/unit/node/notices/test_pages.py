@@ -6,7 +6,7 @@ import pytest
 
 from dmsweb.sockets.live import filter_allowed_groups
 from node.models import Channel, Delivery, Notice
-from node.notices.rules.kinds import Kind
+from node.notices.rules import Kind
 from node.notices.selectors import format_notices_group
 from node.notices.services import notify_person
 from tests.support.node.notices import ask, raise_notice, run_worker

@@ -5,9 +5,13 @@ import random
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from node.notices.rules.addresses import parse_channel_address, validate_scheme_list
-from node.notices.rules.kinds import NOTICE_KIND_INFO, Kind
-from node.notices.rules.outbound import compute_delivery_backoff_s
+from node.notices.rules import (
+    NOTICE_KIND_INFO,
+    Kind,
+    compute_delivery_backoff_s,
+    parse_channel_address,
+    validate_scheme_list,
+)
 
 
 @pytest.mark.parametrize(

@@ -18,8 +18,8 @@ from dmsweb.accounts.services import set_user_active
 from dmsweb.home import Home
 from dmsweb.setup.certificate import ensure_certificate
 from node.models import Channel, Delivery, Notice
-from node.notices.deliveries import deliver_next_notice, route_new_notices
-from node.notices.rules.kinds import Kind
+from node.notices.channels import deliver_next_notice, route_new_notices
+from node.notices.rules import Kind
 from node.notices.services import notify_operators, notify_person
 from node.workers.stopping import Interrupted
 from tests.support.node.notices import ask, raise_notice, run_worker

@@ -3,7 +3,7 @@
 from dmsweb.accounts.roles import assign_role
 from dmsweb.accounts.services import create_user, set_user_active
 from node.models import Notice
-from node.notices.rules.kinds import Kind
+from node.notices.rules import Kind
 from node.notices.services import (
     mark_cause_resolved,
     mark_causes_resolved_except,

@@ -15,7 +15,7 @@ from node.peers.rules.delivery import Unreachable
 from node.peers.rules.endpoint import ConnectionMode, EndpointAddress
 from node.peers.rules.invitations import BASE_CAPABILITIES, POOL
 from node.peers.rules.reachability import SitePair, explain_incoming_failure, explain_join_failure
-from node.peers.services import reachability
+from node.peers.services import connections
 from node.peers.services.invitations import ACCEPT
 from node.site.rules import list_invitation_warnings, list_site_invitation_warnings
 from tests.support.node.fake_site import FakeSite
@@ -47,7 +47,7 @@ def join_pool(here, there: FakeSite, *, version: str = "0.7.0", callback: Any = 
                 "Record": there.record(addresses=[REMOTE]).document(),
                 "Token": TokenList((token,)).document(),
             }
-        if envelope.behavior != reachability.CALLBACK:
+        if envelope.behavior != connections.CALLBACK:
             return {"Version": version}
         if isinstance(callback, Refusal):
             raise callback
@@ -61,7 +61,7 @@ def join_pool(here, there: FakeSite, *, version: str = "0.7.0", callback: Any = 
 
 def request_callback(here, guest: FakeSite) -> dict[str, Any]:
     message = Sender(guest.key).message(
-        here.handle, reachability.CALLBACK, None, sender=Handle.from_key(guest.key.public)
+        here.handle, connections.CALLBACK, None, sender=Handle.from_key(guest.key.public)
     )
     return parse_reply(invocation.receive(message.to_json()))
 
@@ -91,7 +91,7 @@ def test_join_and_doctor_say_what_fails_if_the_inviter_cannot_call_back(here, th
 def test_callback_is_requested_after_a_hello_with_the_current_addresses(here, there):
     join_pool(here, there)
     hello, callback = there.seen[-2:]
-    assert ("Record" in hello.payload(), callback.behavior) == (True, reachability.CALLBACK)
+    assert ("Record" in hello.payload(), callback.behavior) == (True, connections.CALLBACK)
 
 
 @pytest.mark.parametrize("callback", [Refusal("rate_limit_exceeded", "too many", status=429), "yes"])
@@ -121,7 +121,7 @@ def test_callback_returns_only_whether_the_caller_was_reached(here, there):
 def test_callbacks_are_limited_and_only_for_known_sites(here, there):
     assert get_problem_code(request_callback(here, there)) == "not_authorized"
     with pytest.raises(Refusal, match="only a site that this one knows"):
-        invoke(here.root, reachability.CALLBACK)
+        invoke(here.root, connections.CALLBACK)
     accept_invitation(here, create_invitation(here), there)
     there.seen.clear()
     outcomes = [get_problem_code(request_callback(here, there)) for _ in range(5)]

@@ -11,7 +11,7 @@ from capabilities.rules.refusal import Refusal
 from node.models import Peer
 from node.outside import OUTSIDE
 from node.peers.rules.delivery import RefusedThere, Unreachable
-from node.peers.services import parallel, sending
+from node.peers.services import sending
 from node.peers.services.broadcasts import broadcast_to_peers
 from node.peers.services.peers import record_peer_seen, upsert_peer
 from node.peers.services.sending import PeerRequest, PeerResponse, ask_many, build_peer_destination
@@ -116,10 +116,10 @@ def test_answer_that_arrived_during_processing_still_counts_after_the_timeout(mo
         yield futures[0]
         raise TimeoutError
 
-    monkeypatch.setattr(parallel, "as_completed", over)
+    monkeypatch.setattr(sending, "as_completed", over)
     held = threading.Event()
     work = [lambda: "first", lambda: "second", lambda: str(held.wait(30.0))]
-    found = {index: done and done.result() for index, done in parallel.run_concurrently(work, 30.0)}
+    found = {index: done and done.result() for index, done in sending.run_concurrently(work, 30.0)}
     held.set()
     assert found == {0: "first", 1: "second", 2: None}
 

@@ -12,7 +12,7 @@ from capabilities.rules.refusal import Refusal
 from node.actors.invocation import invoke
 from node.models import BenchmarkRun, Node, NodeEvent, Reservation
 from node.outside import OUTSIDE
-from node.profile import benchmark
+from node.profile import services
 from node.profile.rules import benchmark as benchmarks
 from tests.support.node.hardware import FACTS, GIB, FixedProbe, make_node
 
@@ -93,27 +93,27 @@ def reserve(node: Node) -> Reservation:
 
 
 def test_requested_benchmark_runs_once_and_is_registered(node: Node) -> None:
-    row = benchmark.request_benchmark(node, by="did:key:z1")
-    assert benchmark.request_benchmark(node).pk == row.pk
-    assert benchmark.measure(row.pk)
-    assert not benchmark.measure(row.pk)
-    done = benchmark.find_latest_finished_benchmark(node)
+    row = services.request_benchmark(node, by="did:key:z1")
+    assert services.request_benchmark(node).pk == row.pk
+    assert services.measure(row.pk)
+    assert not services.measure(row.pk)
+    done = services.find_latest_finished_benchmark(node)
     assert done is not None
     assert done.results["cpu_single"]["method"] == "a still probe"
-    assert benchmark.is_benchmark_current(done, node)
+    assert services.is_benchmark_current(done, node)
     assert NodeEvent.objects.filter(node=node, kind="benchmark", text="benchmark done").exists()
 
 
 def test_benchmark_does_not_run_beside_work_unless_forced(node: Node) -> None:
-    waiting = benchmark.request_benchmark(node)
+    waiting = services.request_benchmark(node)
     held = reserve(node)
-    benchmark.measure(waiting.pk)
+    services.measure(waiting.pk)
     waiting.refresh_from_db()
     assert (waiting.status, "work started" in waiting.reason) == ("failed", True)
     with pytest.raises(Refusal, match="disturb"):
-        benchmark.request_benchmark(node)
-    forced = benchmark.request_benchmark(node, force=True)
-    assert benchmark.measure(forced.pk)
+        services.request_benchmark(node)
+    forced = services.request_benchmark(node, force=True)
+    assert services.measure(forced.pk)
     forced.refresh_from_db()
     assert forced.status == "done"
     held.delete()
@@ -121,18 +121,18 @@ def test_benchmark_does_not_run_beside_work_unless_forced(node: Node) -> None:
 
 def test_sweep_resumes_pending_fails_stale_and_repeats_outdated_benchmarks(node: Node) -> None:
     now = timezone.now()
-    assert benchmark.sweep_benchmarks(node, now) is None
-    row = benchmark.request_benchmark(node)
-    assert benchmark.sweep_benchmarks(node, now) == row
+    assert services.sweep_benchmarks(node, now) is None
+    row = services.request_benchmark(node)
+    assert services.sweep_benchmarks(node, now) == row
     BenchmarkRun.objects.filter(pk=row.pk).update(status="running", started_at=now - timedelta(hours=1))
-    assert benchmark.sweep_benchmarks(node, now) is None
+    assert services.sweep_benchmarks(node, now) is None
     row.refresh_from_db()
     assert row.status == "failed"
-    benchmark.measure(benchmark.request_benchmark(node).pk)
-    assert benchmark.sweep_benchmarks(node, now) is None
+    services.measure(services.request_benchmark(node).pk)
+    assert services.sweep_benchmarks(node, now) is None
     node.hardware = node.hardware | {"ram": {"size": 32 * GIB}}
     node.save()
-    again = benchmark.sweep_benchmarks(node, now)
+    again = services.sweep_benchmarks(node, now)
     assert again is not None
     assert "has changed" in again.reason
 
@@ -142,8 +142,8 @@ def test_failed_measurement_is_stored_with_its_reason(node: Node, monkeypatch: p
         raise OSError("no disk")
 
     monkeypatch.setattr(FixedProbe, "benchmark", broken)
-    row = benchmark.request_benchmark(node)
-    benchmark.measure(row.pk)
+    row = services.request_benchmark(node)
+    services.measure(row.pk)
     row.refresh_from_db()
     assert (row.status, "no disk" in row.reason) == ("failed", True)
 
@@ -169,7 +169,7 @@ def test_benchmark_behaviors_report_status_results_and_price(node: Node) -> None
     assert call("/dms/node/benchmark/status")["Status"] == "never"
     asked = call("/dms/node/benchmark")
     assert asked["Status"] == "wanted"
-    benchmark.measure(asked["ID"])
+    services.measure(asked["ID"])
     assert call("/dms/node/benchmark/status")["Current"]
     reserve(node)
     said = call(

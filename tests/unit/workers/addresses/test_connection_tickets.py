@@ -8,7 +8,7 @@ import pytest
 
 from deployments.models import Allocation
 from deployments.worker_interfaces import OpenFailedError
-from workers.addresses import site
+from workers.addresses import source
 from workers.addresses.threads import run_in_connection_thread
 
 pytestmark = pytest.mark.django_db
@@ -17,13 +17,13 @@ pytestmark = pytest.mark.django_db
 async def test_unresponsive_site_occupies_only_one_thread(monkeypatch: pytest.MonkeyPatch) -> None:
     go_on = threading.Event()
 
-    def silent(allocation: Allocation, port: int, host) -> site.PortTicket:
+    def silent(allocation: Allocation, port: int, host) -> source.PortTicket:
         go_on.wait(30)
         raise OpenFailedError("unreachable", "it is silent")
 
-    monkeypatch.setattr(site, "_request_ticket", silent)
+    monkeypatch.setattr(source, "_request_ticket", silent)
     there = Allocation(pk="there", node_id=uuid.uuid4())
-    waiting = [site.connect_at_site(there, port, "", asyncio.Protocol) for port in range(20)]
+    waiting = [source.connect_at_site(there, port, "", asyncio.Protocol) for port in range(20)]
     tried = asyncio.gather(*waiting, return_exceptions=True)
     try:
         for _ in range(3):

@@ -36,9 +36,8 @@ from workers.browse.tree import FileOperationError, Tree
 from workers.browse.unpacker import UnpackOptions, unpack_into_tree
 from workers.docker.browse import browse_host_folder
 from workers.docker.engine import Engine
-from workers.results.archive_import import import_archive
 from workers.results.browsing import open_results_terminal
-from workers.results.builder import ResultsBuilder
+from workers.results.builder import ResultsBuilder, import_archive
 from workers.results.store import ResultsStore
 
 pytestmark = pytest.mark.ci

@@ -12,15 +12,14 @@ from django.contrib.auth import get_user_model
 from django.utils import timezone
 
 from capabilities.models import Identity
-from deployments.lending.caches import clear_guest_caches
+from deployments.lending.behaviors import clear_guest_caches
 from deployments.lending.disk import list_site_disks
 from deployments.models import Quota
 from deployments.volumes.selectors import load_disk_quota
 from node.machines.services.ledger import ledger
 from node.models import Node, Peer, Volume
-from node.volumes.caches import list_caches, record_cache_use
 from node.volumes.person_keys import build_keeper_id, derive_keeper_folder
-from node.volumes.services import record_volume_size
+from node.volumes.services import list_caches, record_cache_use, record_volume_size
 from tests.support.deployments import factories
 from tests.support.job_caches import remove_job_caches
 from workers.caches.folders import create_cache_folder, get_cache_folder

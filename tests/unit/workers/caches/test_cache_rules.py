@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from deployments.rules.free_disk import DiskUse, add_cache_to_uses
+from deployments.rules.limits import DiskUse, add_cache_to_uses
 from workers.caches.rules import PROGRAM_CACHES, list_cache_variables
 
 BELOW_XDG = {"UV_CACHE_DIR", "PIP_CACHE_DIR", "HF_HUB_CACHE", "TORCH_HOME"}

@@ -12,7 +12,7 @@ from deployments.rules.container_rights import DROPPED_CAPABILITIES
 from node.allowances.rules import ALLOWANCES
 from tests.support.executors.docker_requests import AROUND, make_request
 from workers.docker.rules import container, state
-from workers.docker.rules.healthcheck import parse_image_healthcheck
+from workers.docker.rules.container import parse_image_healthcheck
 from workers.docker.starting.resumptions import fingerprint_container
 
 TEXT = """

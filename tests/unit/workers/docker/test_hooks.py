@@ -12,7 +12,7 @@ from deployments.ensemble.workload.hooks import HOOKS, PreStartHook
 from deployments.logs.rules.query import LogQuery
 from deployments.rules.confinement import list_execution_violations
 from tests.support.executors.docker_requests import make_request
-from workers.docker.hooks.journal import OUTPUT_MAX_BYTES, TRUNCATION_NOTICE, HookJournal
+from workers.docker.hooks.hook_runner import OUTPUT_MAX_BYTES, TRUNCATION_NOTICE, HookJournal
 from workers.docker.hooks.rules import build_hook_request
 
 

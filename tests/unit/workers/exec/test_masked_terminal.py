@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from deployments.secrets.rules.masking import SecretMasks, build_secret_placeholders
-from workers.exec.masked_terminal import MaskedTerminal
+from workers.exec.terminals import MaskedTerminal
 
 MASKS = SecretMasks(tuple(build_secret_placeholders(b"hf_hf_token", b"seed")))
 

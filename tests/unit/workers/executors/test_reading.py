@@ -21,7 +21,7 @@ from deployments.logs.rules.text import LogPiece
 from workers.executors.process import logs
 from workers.executors.rotating_log import RotatingLog
 from workers.logs import files as logfiles
-from workers.logs import reader
+from workers.logs import source as reader
 
 
 class Written:

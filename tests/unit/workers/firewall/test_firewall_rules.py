@@ -8,9 +8,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from capabilities.rules.hosts import is_public
-from node.firewall.rules.egress import Egress, FirewallOpening, Reach
+from node.firewall.rules.policy import Egress, FirewallOpening, Reach
 from workers.firewall import rules
-from workers.firewall.files import EgressPolicy, FirewallStore, LoadedTable
+from workers.firewall.table import EgressPolicy, FirewallStore, LoadedTable
 
 LISTINGS = """\
 1: lo    inet 127.0.0.1/8 scope host lo\\       valid_lft forever preferred_lft forever

@@ -7,9 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from deployments.images.dockerfile.parser import (
+from deployments.images.dockerfile import (
     SHELL,
     DockerfileError,
+    Expansion,
+    ExpansionError,
     Instruction,
     build_run_command,
     format_engine_line,
@@ -18,21 +20,19 @@ from deployments.images.dockerfile.parser import (
     open_expansion,
     parse_instructions,
     parse_stages,
-)
-from deployments.images.dockerfile.words import (
-    Expansion,
-    ExpansionError,
     quote_literal,
     split_instruction_words,
 )
 from deployments.secrets.rules.registries import list_dockerfile_images
-from workers.docker.rules.copy_instructions import (
+from workers.docker.rules.build_instructions import (
     Copy,
+    RunMount,
+    RunOptions,
     apply_chmod,
     parse_copy_instruction,
+    parse_run_options,
     resolve_owner_ids,
 )
-from workers.docker.rules.run_mounts import RunMount, RunOptions, parse_run_options
 
 
 def one(text: str) -> Instruction:

@@ -15,7 +15,7 @@ from deployments.logs.rules.redraws import drop_overdrawn_pieces
 from deployments.logs.rules.text import LogPiece
 from workers.executors.rotating_log import RotatingLog
 from workers.logs.excerpts import COMPLETE_BYTES, read_log_folder
-from workers.logs.reader import read_attempt_log
+from workers.logs.source import read_attempt_log
 
 PAGE = LogQuery(tail=50, omit_redraws=True)
 PLAIN = b"\rtrain:  41%%|####      | %d/99999 [02:13<03:10,  3.10it/s]"

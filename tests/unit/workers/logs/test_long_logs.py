@@ -21,7 +21,7 @@ from workers.executors.rotating_log import RotatingLog, thin_redraws
 from workers.logs import storage
 from workers.logs.excerpts import read_log_folder
 from workers.logs.files import read_log_files
-from workers.logs.reader import _read_after_cursor, build_resume_query
+from workers.logs.source import _read_after_cursor, build_resume_query
 
 BEGIN_NS = 1_700_000_000 * 10 * MARK_NS
 LIMIT = 1 << 18

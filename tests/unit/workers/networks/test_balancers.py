@@ -4,7 +4,7 @@ import pytest
 
 from deployments.networks.rules.names import Balancer
 from deployments.rules.ports import PortBinding
-from workers.networks.names.balancers import fingerprint_balancer
+from workers.networks.names.manager import fingerprint_balancer
 
 
 def test_fingerprint_matches_that_of_release_0_3():

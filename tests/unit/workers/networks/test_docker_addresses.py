@@ -3,9 +3,8 @@
 from ipaddress import IPv4Network
 
 from deployments.networks.rules.wire import AddressShare
-from workers.networks.names.machine_shares import SegmentShare
-from workers.networks.names.pools import LATEST, AddressAssignment, AddressPool, AddressPools
-from workers.networks.names.routes import TABLES, find_route_conflict, parse_routing_tables
+from workers.networks.names.pools import LATEST, AddressAssignment, AddressPool, AddressPools, SegmentShare
+from workers.networks.names.subnets import TABLES, find_route_conflict, parse_routing_tables
 
 LATER = 1e6
 

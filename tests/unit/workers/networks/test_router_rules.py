@@ -20,13 +20,13 @@ from deployments.networks.rules.wire import (
     Way,
 )
 from tests.support.plans import make_contradictory_plan
-from workers.networks.router.keys import (
+from workers.networks.router.routers import (
     PORTS_VARIABLE,
     RouterIdentity,
     RouterIdentityStore,
     read_router_port_range,
 )
-from workers.networks.rules import names, packets, settings
+from workers.networks.rules import settings
 from workers.networks.rules.layout import (
     UNROUTABLE,
     RouterAttachment,
@@ -112,7 +112,7 @@ def test_a_client_of_another_router_is_reached_through_that_one():
 
 
 def test_new_connections_to_a_client_are_dropped_before_any_rule_accepts_them():
-    ruleset = packets.render_router_ruleset(laid_out(plan(member("client:1", 4, via="me"))), ())
+    ruleset = settings.render_router_ruleset(laid_out(plan(member("client:1", 4, via="me"))), ())
     forward = ruleset.partition("chain forward")[2]
     drop = "ip daddr { 10.216.6.128/27, 10.216.10.128/27 } ct state new,invalid,untracked drop"
     assert forward.index(drop) < forward.index(f"ip daddr {USUAL} accept")
@@ -133,20 +133,20 @@ def test_stable_numbers_are_unique_even_when_the_range_is_full():
 
 def test_name_in_two_networks_of_a_client_resolves_to_the_first():
     known = [Name(name="API", address=USUAL[520]), Name(segment="back", name="api", address=BACK[520])]
-    both, usual, back = names.build_dns_views(laid_out(plan()), {USUAL[521]: frozenset({"", "back"})})
+    both, usual, back = settings.build_dns_views(laid_out(plan()), {USUAL[521]: frozenset({"", "back"})})
     assert (
-        names.render_hosts_file(both, known)
-        == names.render_hosts_file(usual, known)
+        settings.render_hosts_file(both, known)
+        == settings.render_hosts_file(usual, known)
         == "10.216.6.8 api\n10.216.6.8 api.internal\n"
     )
-    assert names.render_hosts_file(back, known) == "10.216.10.8 api\n10.216.10.8 api.internal\n"
+    assert settings.render_hosts_file(back, known) == "10.216.10.8 api\n10.216.10.8 api.internal\n"
 
 
 def find_dns_view(address, segments_by_asker, *others):
     """Return the view that serves an address in `back`. Both of the router's segments are internal."""
     place = replace(PLACE, internal_segments=frozenset({"", "back"}))
     layout = compute_router_layout(plan(*others), "me", key(100), place)
-    *views, back = names.build_dns_views(layout, segments_by_asker)
+    *views, back = settings.build_dns_views(layout, segments_by_asker)
     return next((view for view in views if address in view.askers), back)
 
 
@@ -156,7 +156,7 @@ def find_dns_view(address, segments_by_asker, *others):
 def test_a_container_resolves_internet_names_unless_all_its_networks_are_internal(segments, internal):
     view = find_dns_view(BACK[520], {BACK[520]: frozenset(segments)})
     assert view.scope.internal is internal
-    assert (view.port in names.PORTS) is not internal
+    assert (view.port in settings.PORTS) is not internal
 
 
 def test_a_client_in_internal_networks_resolves_internet_names():

@@ -14,8 +14,8 @@ from node.p2p.scores import PeerScores, ScoreEvent
 from node.peers.rules.delivery import Unreachable
 from tests.support.node.p2p_hosts import RunningHost, run_hosts
 from tests.support.services import wait_for
+from workers.p2p.loop.gossip import save_peer_scores
 from workers.p2p.loop.outside import SiteResponse, WantedPeer
-from workers.p2p.loop.storage import save_peer_scores
 
 links = pytest.importorskip("workers.p2p.loop.links")
 pytestmark = [pytest.mark.ci, pytest.mark.xdist_group("libp2p"), pytest.mark.usefixtures("short_intervals")]

@@ -14,7 +14,7 @@ import trio
 from capabilities.config.numbers import NUMBERS
 from workers.p2p.control import HostControlClient
 
-answering = pytest.importorskip("workers.p2p.loop.control")
+answering = pytest.importorskip("workers.p2p.loop.main")
 files = pytest.importorskip("workers.p2p.loop.limits")
 
 

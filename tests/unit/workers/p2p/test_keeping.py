@@ -13,7 +13,7 @@ from node.p2p.scores import PeerScore, PeerScores, ScoreEvent
 from node.peers.rules.delivery import Unreachable
 from tests.support.node.p2p_hosts import disable_neighbour_search, is_gossiping, run_hosts
 from tests.support.services import wait_for
-from workers.p2p.loop.storage import (
+from workers.p2p.loop.gossip import (
     load_peer_scores,
     save_peer_scores,
 )

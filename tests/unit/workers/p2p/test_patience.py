@@ -15,7 +15,7 @@ from capabilities.key.rules.keys import PrivateKey
 from node.peers.rules.delivery import Unreachable
 
 links = pytest.importorskip("workers.p2p.loop.links")
-patience = pytest.importorskip("workers.p2p.loop.timeouts")
+patience = pytest.importorskip("workers.p2p.loop.dialer")
 
 
 def passes_until_over(seconds: float, *, each_s: float) -> int:

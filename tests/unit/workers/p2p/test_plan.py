@@ -8,10 +8,15 @@ from hypothesis import strategies as st
 
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.rules.refusal import Refusal
-from workers.p2p.loop.backoff import Backoff
+from workers.p2p.loop.dialer import Backoff
 from workers.p2p.port import choose_p2p_port
-from workers.p2p.rules.framing import FrameError, prefix_with_length, read_prefixed_frame
-from workers.p2p.rules.settings import list_announced_addresses, load_host_settings
+from workers.p2p.rules import (
+    FrameError,
+    list_announced_addresses,
+    load_host_settings,
+    prefix_with_length,
+    read_prefixed_frame,
+)
 
 PEER = PrivateKey.generate().public.peer_id()
 KEY = "/key/swarm/psk/1.0.0/\n/base16/\n" + "0a" * 32 + "\n"

@@ -10,8 +10,7 @@ from capabilities.config.numbers import NUMBERS
 from tests.support.gpus.fake_nvml import FakeNvml
 from tests.support.services import wait_for
 from workers.probes import gpu_driver
-from workers.probes.gpu import read_gpus
-from workers.probes.gpu_nvidia import read_gpu_processes
+from workers.probes.gpu import read_gpu_processes, read_gpus
 
 DOCTOR = """
 import threading, pynvml

@@ -13,7 +13,7 @@ from capabilities.rules.full_disk import record_engine_roots
 from dmsweb.home import Home
 from node.machines.rules.hardware import HardwareFacts, MachineUsage
 from tests.support.services import find_free_port
-from workers.probes import MachineProbe, cgroup, cpu, machine, ports
+from workers.probes import MachineProbe, cgroup, machine, ports
 from workers.probes.network import detect_own_address, is_port_busy
 from workers.probes.ports import describe_busy_ports, describe_port_holder, list_site_ports
 
@@ -148,11 +148,11 @@ def test_missing_cgroup_limits_read_as_none(tmp_path: Path) -> None:
 
 
 def test_cpu_traits_are_derived_from_sparse_cpu_info(tmp_path: Path) -> None:
-    traits = cpu.read_cpu_traits(tmp_path / "cpuinfo", tmp_path)
+    traits = machine.read_cpu_traits(tmp_path / "cpuinfo", tmp_path)
     assert traits.architectures
     assert traits.cache_bytes == 0
     (tmp_path / "cpuinfo").write_text("processor : 0\nCPU implementer : 0x41\nmodel name : Neoverse-N1\n\n")
-    arm = cpu.read_cpu_traits(tmp_path / "cpuinfo", tmp_path)
+    arm = machine.read_cpu_traits(tmp_path / "cpuinfo", tmp_path)
     assert (arm.vendors, arm.models) == (frozenset({"ARM"}), frozenset({"Neoverse-N1"}))
 
 

@@ -17,7 +17,7 @@ from deployments.logs.rules.query import LogQuery
 from deployments.models import Allocation, Deployment, Job, ResultsVersion
 from deployments.removal.services import delete_ended_deployments, prune_old_deployments
 from deployments.results import retention
-from deployments.results.arrival import require_arrived_results
+from deployments.results.checkpoints import require_arrived_results
 from deployments.results.rules.descriptions import AttemptResults, Omission
 from deployments.results.versions import record_results
 from deployments.uploads.site_downloads import BundleDownload
@@ -34,9 +34,12 @@ from tests.support.rows import create_instance_row, make_spec_document
 from workers.logs.remote import keep_if_due
 from workers.logs.source import AllocationLogs
 from workers.results.checkpoints import require_saved_version
-from workers.results.release import list_overdue_instances, release_collected_results
 from workers.results.remote import fetch_if_due, list_pending_remote_results
-from workers.results.retention import free_handed_over_versions
+from workers.results.retention import (
+    free_handed_over_versions,
+    list_overdue_instances,
+    release_collected_results,
+)
 from workers.results.store import ResultsStore, is_version_here
 
 __all__ = ["here", "row", "there"]

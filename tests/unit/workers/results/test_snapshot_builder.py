@@ -16,7 +16,7 @@ from deployments.formats.entries import BUNDLE_CHUNK_BYTES, FILE
 from workers.browse import scanner
 from workers.browse.tree import FOLDER, Tree
 from workers.results.builder import ResultsBuilder
-from workers.results.snapshot_builder import Snapshot, SnapshotBuilder
+from workers.results.snapshots import Snapshot, SnapshotBuilder
 from workers.results.store import ResultsStore
 
 WEIGHTS = os.urandom(2 * BUNDLE_CHUNK_BYTES + 7)

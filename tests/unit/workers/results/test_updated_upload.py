@@ -11,14 +11,13 @@ from deployments.formats.selection.model import SelectionRequest
 from deployments.models import Allocation
 from deployments.results.rules.descriptions import ORIGINALS_FILE, AttemptResults, FolderChanges
 from deployments.results.versions import record_results
-from dmsweb.client.selection.git import load_local_git_rules
-from dmsweb.client.selection.local_folder import LocalFolder
+from dmsweb.client.selection.local_folder import LocalFolder, load_local_git_rules
 from dmsweb.client.uploads.scan import scan_into_bundle
 from tests.support.folders import write_files
 from tests.support.node.remote_logs import here, row, there
 from tests.support.rows import make_spec_document
+from workers.results.chained import apply_results_to_upload
 from workers.results.store import ResultsStore
-from workers.results.updated_upload import apply_results_to_upload
 from workers.uploads.store import BundleStore
 
 __all__ = ["here", "row", "there"]

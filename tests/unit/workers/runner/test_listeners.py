@@ -3,7 +3,7 @@
 import socket
 from pathlib import Path
 
-from workers.runner.health.listeners import find_loopback_only_address
+from workers.runner.health.checks import find_loopback_only_address
 
 HEADER = "  sl  local_address rem_address   st tx_queue rx_queue\n"
 

@@ -21,11 +21,11 @@ from deployments.bids.services.rounds import list_uncollected_rounds
 from deployments.models import BidRequest, Part
 from deployments.remote.services.parts import list_due_parts
 from node.actors import actor
-from node.actors.rules.mailbox import Mailbox
+from node.actors.rules.limits import Mailbox
 from node.models import BenchmarkRun, Outgoing, Peer
 from node.outside import OUTSIDE
 from node.peers.services import outgoing
-from node.profile import benchmark
+from node.profile import services
 from node.workers.stopping import STOPPING, Interrupted, raise_if_stopping, signal_worker_stop
 from tests.support.deployments import factories
 from tests.support.node.hardware import FixedProbe
@@ -158,23 +158,23 @@ def test_interrupted_benchmark_is_requested_again(tmp_path: Path, monkeypatch: p
         FixedProbe, "benchmark", lambda _, budget_s: probes.benchmark_machine(tmp_path, budget_s, 1)
     )
     node = factories.make_node()
-    row = benchmark.request_benchmark(node)
+    row = services.request_benchmark(node)
     signal_worker_stop()
     with pytest.raises(Interrupted):
-        benchmark.measure(row.pk)
-    assert benchmark.sweep_benchmarks(node, timezone.now()) == row
+        services.measure(row.pk)
+    assert services.sweep_benchmarks(node, timezone.now()) == row
 
 
 @pytest.mark.django_db
 def test_abandoned_benchmark_stores_no_results(monkeypatch: pytest.MonkeyPatch) -> None:
     def paused(probe: FixedProbe, budget_s: float) -> dict[str, Any]:
-        benchmark.sweep_benchmarks(node, timezone.now().replace(year=2100, day=1))
+        services.sweep_benchmarks(node, timezone.now().replace(year=2100, day=1))
         return {}
 
     monkeypatch.setattr(OUTSIDE, "probe", FixedProbe())
     monkeypatch.setattr(FixedProbe, "benchmark", paused)
     node = factories.make_node()
-    benchmark.measure(benchmark.request_benchmark(node).pk)
+    services.measure(services.request_benchmark(node).pk)
     assert BenchmarkRun.objects.get().status == "failed"
 
 

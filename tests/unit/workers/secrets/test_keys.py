@@ -15,8 +15,7 @@ from tests.support.deployments import factories
 from tests.support.deployments.scene import Scene, make_service
 from tests.support.executors.docker_requests import make_request
 from workers.executors.order import ArchiveFactory, ContainerView, Mount
-from workers.secrets.delivery import attach_secrets
-from workers.secrets.keys import build_key_copies, resolve_user_home
+from workers.secrets.delivery import attach_secrets, build_key_copies, resolve_user_home
 
 PASSWD = "root:x:0:0::/root:/bin/sh\nana:x:7:8::/home/ana:/bin/sh\n"
 

@@ -41,7 +41,7 @@ from workers.logs.storage import RESULTS_ARCHIVE, store_log_pieces
 from workers.results.remote import AllocationResults
 from workers.results.store import ResultsStore
 from workers.storage import objects
-from workers.storage.folder import FolderStorage
+from workers.storage.access import FolderStorage
 from workers.storage.maintenance import maintain_site_storage
 from workers.tasks.storage import convert_results
 from workers.uploads.store import BundleStore, MissingChunkError

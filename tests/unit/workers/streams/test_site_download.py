@@ -39,8 +39,8 @@ from tests.support.services import wait_for
 from tests.support.storage.file_store import upload_folder
 from workers.streams import site_download
 from workers.uploads import fetcher
+from workers.uploads.fetcher import OrchestratorSource
 from workers.uploads.inputs import fetch_bundle_and_run
-from workers.uploads.sources import OrchestratorSource
 from workers.uploads.store import BundleStore
 from workers.uploads.trees import ensure_bundle_tree
 

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from dmsweb.client.volumes.selection import describe_broken_links, read_exclusions
+from dmsweb.client.volumes.sync import describe_broken_links, read_exclusions
 from tests.support.require import require
 from workers.browse.tree import FileOperationError
 from workers.transfers.dry_run import DryRun

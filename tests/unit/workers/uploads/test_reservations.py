@@ -26,9 +26,8 @@ from workers.docker import browse
 from workers.docker.folders import ENGINE
 from workers.executors.order import Mount
 from workers.uploads.removal import remove_folder
-from workers.uploads.reservation import grants, server
-from workers.uploads.reservation.grants import UploadGrants
-from workers.uploads.reservation.targets import UploadTarget
+from workers.uploads.reservation import grants
+from workers.uploads.reservation.grants import UploadGrants, UploadTarget
 from workers.volumes.folders import create_volume_folder, get_volume_folder
 from workers.volumes.services import VOLUME_METER
 
@@ -79,7 +78,7 @@ def machine(db, monkeypatch):
         grants, "NUMBERS", replace(NUMBERS, upload_wait_s=0, upload_grant_s=600, disk_check_s=600)
     )
     executor = SimpleNamespace(measure_disk_usage=lambda execution_id: 0)
-    monkeypatch.setattr("workers.runner.disks.get_allocation_executor", lambda allocation: executor)
+    monkeypatch.setattr("workers.runner.disk_limits.get_allocation_executor", lambda allocation: executor)
     machine = Machine()
     yield machine
     remove_folder(machine.folder)
@@ -171,8 +170,8 @@ def test_upload_program_accounts_for_bytes_written_after_its_start(machine, monk
         tar.addfile(entry, io.BytesIO(bytes(entry.size)))
     # Only this thread sees the test's transaction, so it answers the program itself.
     servers = []
-    monkeypatch.setattr(server, "run_in_thread", lambda name, serve: servers.append(serve))
-    with closing(server.start_upload(volume, ExecCommand(files="unpack", argv=("/",)), start)) as terminal:
+    monkeypatch.setattr(grants, "run_in_thread", lambda name, serve: servers.append(serve))
+    with closing(grants.start_upload(volume, ExecCommand(files="unpack", argv=("/",)), start)) as terminal:
         machine.write("data/own", 10)
         terminal.write(archive.getvalue()[: tarfile.RECORDSIZE])
         terminal.close_input()

@@ -11,7 +11,7 @@ from node.volumes.services import record_volume_mount, start_volume_charge
 from tests.support.deployments import factories
 from workers.docker.usage import find_fullest_folder
 from workers.executors.base import Cause
-from workers.runner import disks
+from workers.runner import disk_limits
 
 GIB = 1 << 30
 
@@ -51,11 +51,11 @@ def row(db: None, monkeypatch: pytest.MonkeyPatch) -> Allocation:
 
 def looked(row: Allocation, monkeypatch: pytest.MonkeyPatch, own: float, in_volumes: float = 0.0) -> Engine:
     engine = Engine(int(own * GIB))
-    monkeypatch.setattr(disks, "get_allocation_executor", lambda allocation: engine)
+    monkeypatch.setattr(disk_limits, "get_allocation_executor", lambda allocation: engine)
     for volume in row.node.volumes.all():
         volume.charges = {row.pk: int(in_volumes * GIB)}
         volume.save()
-    disks.enforce_disk_limit(row, int(in_volumes * GIB))
+    disk_limits.enforce_disk_limit(row, int(in_volumes * GIB))
     return engine
 
 
@@ -96,9 +96,9 @@ def test_allocation_furthest_over_its_reservation_is_ended_when_the_offer_is_ful
     row: Allocation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     engine = Engine(0)
-    monkeypatch.setattr(disks, "get_allocation_executor", lambda allocation: engine)
+    monkeypatch.setattr(disk_limits, "get_allocation_executor", lambda allocation: engine)
     offered = row.node.onboarding.disk_bytes
-    disks.evict_for_disk_pressure(row.node, {row: offered})
+    disk_limits.evict_for_disk_pressure(row.node, {row: offered})
     assert engine.killed == ""
-    disks.evict_for_disk_pressure(row.node, {row: offered + 1})
+    disk_limits.evict_for_disk_pressure(row.node, {row: offered + 1})
     assert "furthest over its 1 GiB" in engine.killed

@@ -18,7 +18,7 @@ from tests.support.deployments import factories
 from tests.support.deployments.billing import PartnerSite
 from workers.executors.base import Cause
 from workers.results.limits import ResultsLimit
-from workers.runner import free_disk
+from workers.runner import disk_limits
 
 GIB = 1 << 30
 RESOURCES = {"cpu": {"cores": 0.5}, "ram": {"size": "256MiB"}, "disk": {"size": "1GiB", "limit": "free"}}
@@ -54,7 +54,7 @@ class Machine:
 def machine(db: None, monkeypatch: pytest.MonkeyPatch) -> Machine:
     machine = Machine()
     monkeypatch.setattr(OUTSIDE, "probe", None)
-    monkeypatch.setattr(free_disk, "get_allocation_executor", lambda _: machine)
+    monkeypatch.setattr(disk_limits, "get_allocation_executor", lambda _: machine)
     monkeypatch.setattr(
         shutil, "disk_usage", lambda _: SimpleNamespace(total=1_000 * GIB, free=int(machine.free_gib * GIB))
     )
@@ -72,7 +72,7 @@ def submit_job(offer_gib: int = 50, **changes: Any) -> Allocation:
 
 
 def is_ended(job: Allocation, used_gib: float) -> bool:
-    return job in free_disk.enforce_free_disk(job.node, {job: int(used_gib * GIB)})
+    return job in disk_limits.enforce_free_disk(job.node, {job: int(used_gib * GIB)})
 
 
 def record_version(job: Allocation, attempt: int, size_gib: int) -> None:

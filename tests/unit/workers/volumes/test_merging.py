@@ -16,8 +16,8 @@ from workers.docker import browse, folders
 from workers.executors.base import ExecutorError
 from workers.uploads.store import BundleStore
 from workers.volumes import editor
+from workers.volumes.bundles import ensure_volume_folder, merge_bundle_into_volume
 from workers.volumes.folders import get_seed_path
-from workers.volumes.merge import ensure_volume_folder, merge_bundle_into_volume
 from workers.volumes.seeds import read_volume_seeds, record_volume_seed
 
 pytestmark = pytest.mark.ci

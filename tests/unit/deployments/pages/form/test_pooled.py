@@ -12,7 +12,7 @@ from django.test import Client
 from capabilities.rules.refusal import Refusal
 from deployments.consent.selectors import list_accepted_sites
 from deployments.models import Array, Deployment, Schedule
-from deployments.pages.form import recent_bids
+from deployments.pages.form import summary as recent_bids
 from deployments.pages.form.draft import find_site_template
 from deployments.pages.form.rules import Fit
 from dmsweb.accounts.services import create_user

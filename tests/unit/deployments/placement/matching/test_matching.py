@@ -29,7 +29,7 @@ from deployments.placement.matching import (
     resolve_weights,
     solve_placement,
 )
-from deployments.placement.matching.links import LIGHT_KM_MS, compute_distance_km
+from deployments.placement.matching.model import LIGHT_KM_MS, compute_distance_km
 
 BERLIN, TOKYO, SYDNEY = (52.52, 13.41), (35.68, 139.69), (-33.87, 151.21)
 

@@ -1,1 +1,0 @@
-"""The labels and the drawing of a graph."""

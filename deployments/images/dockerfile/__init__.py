@@ -1,1 +1,0 @@
-"""Reads Dockerfiles, for builds and for the selection of their files."""

@@ -1,1 +1,0 @@
-"""The rules about parts and leases that both ends of a message share."""

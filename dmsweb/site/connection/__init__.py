@@ -1,1 +1,0 @@
-"""The consent to connections through home routers, and their state."""

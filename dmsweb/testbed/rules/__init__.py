@@ -1,1 +1,0 @@
-"""Names, addresses and links of a test-bed, without side effects."""

@@ -1,1 +1,0 @@
-"""Decisions and formats of backups."""

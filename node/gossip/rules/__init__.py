@@ -1,1 +1,0 @@
-"""The format of the records, and the choices of a round of gossip."""

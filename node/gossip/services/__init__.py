@@ -1,1 +1,0 @@
-"""Rounds of gossip, and the records that they sign and store."""

@@ -1,1 +1,0 @@
-"""The kinds of notices, the addresses of channels, and the form of a webhook."""

@@ -1,1 +1,0 @@
-"""The events of machines and other sites, with one module for each topic."""
