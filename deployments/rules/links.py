@@ -5,7 +5,7 @@ from typing import TypedDict
 
 
 class LinkMeasure(TypedDict, total=False):
-    """The measured way between two machines, or the `error` that has prevented it."""
+    """The latency and bandwidth of a link between two machines, or the `error` that prevented their measurement."""
 
     source: str
     target: str
