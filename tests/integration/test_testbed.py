@@ -58,10 +58,10 @@ def test_missing_prerequisite_is_named():
     require("root")
     script = (
         "import os\n"
-        "from dmsweb.testbed import requirements\n"
-        "os.setgid(65534); os.setuid(65534); requirements.PATH = '/nowhere'; requirements.engine.PATH = '/nowhere'\n"
+        "from dmsweb.testbed import bed\n"
+        "os.setgid(65534); os.setuid(65534); bed.PATH = '/nowhere'; bed.engine.PATH = '/nowhere'\n"
         "from capabilities.rules.refusal import Refusal\n"
-        "try: requirements.require_prerequisites(engines=True)\n"
+        "try: bed.require_prerequisites(engines=True)\n"
         "except Refusal as refusal: print(refusal.detail, [reason.hint for reason in refusal.reasons])\n"
     )
     done = subprocess.run(

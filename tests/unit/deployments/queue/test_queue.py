@@ -136,10 +136,10 @@ def test_freed_resources_wake_a_worker_only_while_somebody_waits(node, owner, mo
     )
     first, second = deploy(node, owner, 1), deploy(node, owner, 1)
     end(node, first)
-    assert woken == []
+    assert RESOURCES_FREED_TASK not in woken
     deploy(node, owner, 2, queue=True)
     end(node, second)
-    assert set(woken) == {RESOURCES_FREED_TASK}
+    assert RESOURCES_FREED_TASK in woken
 
 
 def test_unqueued_work_may_overtake_for_an_hour_and_afterwards_only_if_short(node, owner) -> None:

@@ -136,7 +136,7 @@ def test_run_loads_no_reader_and_no_follower_before_it_submits(tmp_path):
 def test_help_imports_no_command_module():
     code = (
         HEAVY
-        + "; print([name for name in sys.modules if name.endswith(('launch.site', 'deployment.validate'))])"
+        + "; print([name for name in sys.modules if name.endswith(('launch.site', 'deployments.validate'))])"
     )
     assert fresh("--help", code=code).endswith("0 []\n[]\n")
 

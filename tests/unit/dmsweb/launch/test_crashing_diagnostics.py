@@ -36,8 +36,8 @@ def test_crash_in_one_executor_check_does_not_hide_the_others(monkeypatch: pytes
     assert "no such call" in report["process"].detail
 
 
-@pytest.mark.parametrize("detector", ["gpu_nvidia.read_nvidia_gpus", "gpu.read_sysfs_gpus"])
+@pytest.mark.parametrize("detector", ["read_nvidia_gpus", "read_sysfs_gpus"])
 def test_gpu_detection_logs_crash(detector: str, monkeypatch: pytest.MonkeyPatch, caplog) -> None:
-    monkeypatch.setattr(f"workers.probes.{detector}", crash)
+    monkeypatch.setattr(gpu, detector, crash)
     gpu.list_gpu_uses()
     assert "no such call" in caplog.text
