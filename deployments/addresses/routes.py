@@ -1,6 +1,7 @@
 """Finds the instances to which the name of a service leads: its replicas that are ready and not cordoned.
 
-If the cache forgets them, they get requests again, and the service only shrinks later.
+Autoscaling cordons the replicas that it will remove once their open requests are answered. If the cache forgets them,
+they get requests again, and the service only shrinks later.
 """
 
 import secrets

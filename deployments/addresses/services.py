@@ -1,7 +1,8 @@
 """Issues and checks the tickets and the service tokens that open a port.
 
-It allows any number of connections for a while, because a program opens many. Each connection is checked again: the
-ticket says only who asked for which port, and that the audit log has an entry about it.
+A ticket is a signed text that no row stores. It allows any number of connections for a while, because a program opens
+many. Each connection is checked again: the ticket says only who asked for which port, and that the audit log has an
+entry about it.
 """
 
 import secrets

@@ -1,7 +1,7 @@
 """Records the template and values that an ensemble came from, and finds what filling it in again changes.
 
-The line is signed for its person. A colleague who may change the text could otherwise name a secret in it, which the
-owner's next update would hand to the containers.
+The origin is the first line of the ensemble. That line is signed for its person. A colleague who may change the text
+could otherwise name a secret in it, which the owner's next update would hand to the containers.
 """
 
 from collections import Counter

@@ -1,7 +1,8 @@
 """The engine's loop (observe, reconcile, apply), and what runs it: sweeps and freed resources.
 
-Any number of processes may call it at any time. It locks the deployments' rows, reads and writes only rows, and wakes
-workers after the commit. A repeated call is harmless, so a lost message only delays a deployment until the next sweep.
+Any number of processes may run the loop at any time. It locks the deployments' rows, reads and writes only rows, and
+wakes workers after the commit. A repeated call is harmless, so a lost message only delays a deployment until the next
+sweep.
 """
 
 from collections.abc import Collection, Sequence

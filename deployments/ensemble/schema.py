@@ -1,7 +1,7 @@
 """The JSON Schema of an ensemble file, and the list of its keys for the help beside the editor.
 
-It describes the current form as people write it. `parse` decides what is accepted: it also knows older forms, and rules
-between members that a schema cannot express.
+The schema describes the current form as people write it. `parse` decides what is accepted: it also knows older forms,
+and rules between members that a schema cannot express.
 """
 
 from collections.abc import Mapping

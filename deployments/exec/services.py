@@ -1,6 +1,6 @@
 """Opens and ends exec sessions, remembers ssh logins, and checks whether they may go on.
 
-Work on the files of an allocation or a volume is such a session, too.
+Work on the files of an allocation or a volume is an exec session, too.
 """
 
 import secrets

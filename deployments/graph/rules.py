@@ -1,7 +1,6 @@
 """Draws an ensemble: its nodes as labelled boxes in rows, and its edges as curves. Sizes are in pixels.
 
-The boxes form a grid, so that even twenty of them are readable. The curves run through the gaps between the boxes; see
-`graph_routes`.
+The boxes form a grid, so that even twenty of them are readable. The curves run through the gaps between the boxes:
 
 1. A route leaves the upper box at its bottom and enters the lower box at its top. It joins boxes in one row from below.
 2. If other rows lie between two boxes, the route uses a gap between columns: the nearest one, unless it is crowded.

@@ -4,7 +4,8 @@ The engine gets a text that is written here, with one instruction on each line, 
 cannot read it differently. Images are named by their ids, after the pull rules have decided that the owner may use
 them, and the engine downloads nothing for a build: it reaches more of the machine's network than a container.
 
-The rules resemble those of a shell. Nothing is split after a variable got its value, and no command runs.
+The rules for words and variables resemble those of a shell. Nothing is split after a variable got its value, and no
+command runs.
 """
 
 import json

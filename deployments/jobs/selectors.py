@@ -1,6 +1,7 @@
 """Reads when a job ran, how far it is, and which resources it uses.
 
-A timeline cannot tell that. It lacks what a lent machine did while this site was off.
+The periods come from the job's attempts on this site and from the meter of each provider, because a timeline lacks what
+a lent machine did while this site was off.
 """
 
 from collections import Counter, defaultdict

@@ -1,6 +1,7 @@
 """Reads the pool: the room on this site's machines and on those that other sites lend, and the sums.
 
-So a provider shows no more than in its bids, and sites of every release answer. The last answer of each site is kept.
+Lent machines are known from the answers to a bid request for next to nothing. So a provider shows no more than in its
+bids, and sites of every release answer. The last answer of each site is kept.
 """
 
 from collections.abc import Sequence

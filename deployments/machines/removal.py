@@ -1,6 +1,6 @@
 """Drains a node, or removes one that will not come back. Its work moves, finishes or fails.
 
-If it comes back after all, its worker finds that its allocations have ended, and removes what still runs.
+If a removed node comes back after all, its worker finds that its allocations have ended, and removes what still runs.
 """
 
 from datetime import timedelta

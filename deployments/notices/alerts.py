@@ -1,6 +1,7 @@
 """Notifies owners of a time limit or quota that is nearly used, an offline machine, or an unhealthy service.
 
-The first has the kind and the key of the operators' alarm, so an operator who owns the work gets only one of the two.
+The notice about an offline machine has the kind and the key of the operators' alarm, so an operator who owns the work
+gets only one of the two.
 """
 
 from collections import defaultdict

@@ -1,6 +1,6 @@
 """The bids for an ensemble that is not submitted: its placement now, and every reason against it. Stores nothing.
 
-`engine.preview` says what the engine would do with them.
+`deployments.plans.preview` says what the engine would do with them.
 """
 
 import functools

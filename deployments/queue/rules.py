@@ -1,8 +1,8 @@
 """The order of the queue: fair share between groups, and backfill, which lets later deployments start first.
 
-What becomes free is offered to the first one of the queue first; `fairness` has the order. For each deployment that
-does not fit yet, its latest possible start is computed from the `max_runtime` of everything that runs. A later one goes
-ahead if it cannot delay that start: it has ended by then, or it fits beside. Slurm calls this backfill scheduling.
+What becomes free is offered to the first one of the queue first. For each deployment that does not fit yet, its latest
+possible start is computed from the `max_runtime` of everything that runs. A later one goes ahead if it cannot delay
+that start: it has ended by then, or it fits beside. Slurm calls this backfill scheduling.
 
 A site with several nodes has one queue. Each deployment counts on the node where it can start first.
 
@@ -12,9 +12,10 @@ So it starts at the latest that long after the services have made room.
 
 Times are seconds of any clock.
 
-A group is a team, or a person whose deployments belong to no team. Each has a weight; what it has used counts half
-after a week, as in Slurm's fair-share. The group that has used the least for its weight comes first. A deployment that
-gets a place counts at once as if it had run for an hour, so groups with equal use take turns.
+The order of the queue follows from groups. A group is a team, or a person whose deployments belong to no team. Each has
+a weight; what it has used counts half after a week, as in Slurm's fair-share. The group that has used the least for its
+weight comes first. A deployment that gets a place counts at once as if it had run for an hour, so groups with equal use
+take turns.
 
 Within a team, the person who holds the least at the moment comes first. A person's own deployments keep the order of
 their arrival.

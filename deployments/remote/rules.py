@@ -4,7 +4,8 @@ An instance has a lease while it may move to another site: until it has started,
 `failure_recovery: redeploy`. A lease counts from the newest message that the site may have received. So a silent site
 gets no further lease, and counts as lost once its last lease, and the time to stop, must be over.
 
-The provider names the limit in its bid, and both sites store it at the commit.
+Work without a lease may run only for a limited time while its site is offline. The provider names the limit in its bid,
+and both sites store it at the commit.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,9 +1,10 @@
 """Limits on memory and disk beyond a reservation, and which workloads end when a machine runs out.
 
 A limit is an amount, or `offer` for everything that the node offers. Without a limit a workload gets what it reserves.
-The disk limit `free` is at most the offer, too; `deployments.rules.limits` narrows it while the workload runs.
+The disk limit `free` is at most the offer, too; it narrows while the workload runs.
 
-Jobs draw on several *pools* at once, such as the node's offer and their owner's quota. The emptiest pool is the limit.
+Jobs with that limit draw on several *pools* at once, such as the node's offer and their owner's quota. The emptiest
+pool is the limit.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence

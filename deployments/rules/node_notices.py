@@ -1,6 +1,6 @@
 """The last notices of a node about an instance, and the loading of statements that other sites send.
 
-Releases before 0.6 have stored only the lines. Later ones add a document with the statement of each.
+Releases before 0.6 have stored only the lines of the notices. Later ones add a document with the statement of each.
 """
 
 import json

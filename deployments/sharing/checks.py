@@ -1,6 +1,7 @@
 """Checks the rights to a deployment as they are now, including the right to read the values in its ensemble.
 
-They often hold passwords. So they go only to people who could get them anyway, with a terminal or a new version.
+Variables, commands and the content of files often hold passwords. So they go only to people who could get them anyway,
+with a terminal or a new version.
 """
 
 from collections.abc import Callable

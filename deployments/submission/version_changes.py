@@ -3,8 +3,8 @@
 The engine compares members. So an allocation whose content is the same gets the members that it had, and any other
 gets a new `revision`.
 
-A pin uses only members that sites of every release with builds know: the digest behind the name of an image, and for a
-build `pull` with an argument that gives its image another name.
+An execution is pinned to what its tags name now. A pin uses only members that sites of every release with builds know:
+the digest behind the name of an image, and for a build `pull` with an argument that gives its image another name.
 """
 
 import re

@@ -1,6 +1,7 @@
 """Refuses volumes that cannot be mounted: a missing `external` one, or one that needs a driver or a share.
 
-Earlier releases put a local volume in their place. Work that has such a volume keeps it, because its data is there.
+Earlier releases put a local volume in the place of one that needs a driver or a share. Work that has such a volume
+keeps it, because its data is there.
 """
 
 from collections.abc import Iterable, Iterator

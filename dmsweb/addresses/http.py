@@ -1,7 +1,7 @@
 """Passes an HTTP request to a service and its answer back, both of any size, over an HTTP/1.1 connection.
 
-It is code of our own because clients of the usual libraries open their connections themselves, and send a whole request
-before they read the answer.
+The connection is code of our own because clients of the usual libraries open their connections themselves, and send a
+whole request before they read the answer.
 """
 
 import asyncio

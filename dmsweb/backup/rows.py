@@ -1,10 +1,11 @@
 """The only copies of files, which a backup takes along, and the rows that a restore marks for missing files.
 
-An original is a tree with links, owners and any names, which may be too large for a second copy on the disk. So restic
-reads the stores where they are. An archive has only plain files, and gets the content of each version as one stream.
+The original of a dataset is a tree with links, owners and any names, which may be too large for a second copy on the
+disk. So restic reads the stores where they are. An archive has only plain files, and gets the content of each version
+as one stream.
 
-A backup takes a snapshot of each, and leaves nothing of it on the running site, where it would take the job's disk.
-A restore makes it the copy with which the job continues.
+The checkpoints of running jobs exist only in their containers. A backup takes a snapshot of each, and leaves nothing of
+it on the running site, where it would take the job's disk. A restore makes it the copy with which the job continues.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence

@@ -1,6 +1,6 @@
 """The manual's table of contents, its pages as HTML, and the search in their sections.
 
-A process does so when somebody first reads the page, so the manual needs no build and adds nothing to a site's start.
+A process renders a page when somebody first reads it, so the manual needs no build and adds nothing to a site's start.
 """
 
 import posixpath

@@ -1,7 +1,7 @@
 """A person's channels with their encrypted addresses, and the deliveries of notices to them.
 
-A try is stored before it begins, with the time of the next one. A worker that dies in between therefore causes a
-repeat with the same id, and never a loss.
+Each try of a delivery is stored before it begins, with the time of the next one. A worker that dies in between
+therefore causes a repeat with the same id, and never a loss.
 """
 
 import json

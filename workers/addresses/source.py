@@ -1,6 +1,7 @@
 """Connects to a port of a running allocation: on this node, on another node, or on another site.
 
-The ticket is valid for a while, so that a page with a hundred files needs one signed message and not a hundred.
+For another site, a signed message gets a ticket, and each connection is a WebSocket. The ticket is valid for a while,
+so that a page with a hundred files needs one signed message and not a hundred.
 """
 
 import asyncio

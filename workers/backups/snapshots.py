@@ -1,7 +1,7 @@
 """Backs up volumes: runs their services' backup commands, pauses those that ask for it, and runs restic.
 
-restic reads a volume in place (`mount_view`), unless it is on another machine, is saved with a pause, or the site runs
-without root. Those are first copied to the host node (`mirror`).
+restic reads a volume in place, unless it is on another machine, is saved with a pause, or the site runs without root.
+Those are first copied to the host node (`mirror`).
 
 restic opens files by their paths. A workload that swaps a folder for a link meanwhile would get any file of the machine
 into its backup. So restic gets a view of its own, in which the kernel follows no link and opens no device.

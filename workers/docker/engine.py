@@ -106,7 +106,7 @@ class Engine:
         self.address = ""
         self.is_apart = False  # its networks are in a namespace or on a machine of its own
         self.platform = ("", "")  # system and architecture, as images name them
-        self.lacks: frozenset[str] = frozenset()  # those of `rules.limits.LIMITS` that it cannot apply
+        self.lacks: frozenset[str] = frozenset()  # those of `rules.confinement.LIMITS` that it cannot apply
         self.runtimes: tuple[
             str, ...
         ] = ()  # the programs with which it can run containers, the usual one first

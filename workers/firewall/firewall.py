@@ -1,7 +1,8 @@
 """The executor's firewall: it covers guarded containers before they start, and tests itself with a guest.
 
-Silence alone proves nothing: another firewall may hide the machine and leave the local network open. So the listener
-must answer the machine, must not answer the guest, and the table's counter must move.
+The guest tries to reach a listener of the node's own. Silence alone proves nothing: another firewall may hide the
+machine and leave the local network open. So the listener must answer the machine, must not answer the guest, and the
+table's counter must move.
 """
 
 import secrets

@@ -4,8 +4,9 @@ There are two kinds of evidence. The node's record says for whom it pulled or bu
 serves the site's people only if it has a name that no site gave it: then the machine's owner has built, loaded or
 pulled it. Guests get such an image only if the owner offers it.
 
-The records of a home cannot do that alone: another site on the engine and a restored backup do not have them, and the
-engine has an image before its record is written. An image cannot get a label, so a mark is an empty volume with labels.
+The records of a home alone cannot show that an image came with a login: another site on the engine and a restored
+backup do not have them, and the engine has an image before its record is written. An image cannot get a label, so a
+mark is an empty volume with labels.
 """
 
 import hashlib

@@ -1,9 +1,9 @@
 """Builds the base image and the site's helper images from this machine's programs, without a registry.
 
-The image offers `sh`, the usual small tools, `wget -q -O - URL` and `httpd -f -p PORT -h FOLDER`. On a machine with
-busybox it holds only busybox. Otherwise it holds the machine's shell, tools and Python with their shared libraries, and
-two small replacements for wget and httpd. Limit the time of wget with `timeout 5 wget ..`, because Debian 12's busybox
-crashes on `wget -T`.
+The base image `dms.local/base:1` offers `sh`, the usual small tools, `wget -q -O - URL` and `httpd -f -p PORT -h
+FOLDER`. On a machine with busybox it holds only busybox. Otherwise it holds the machine's shell, tools and Python with
+their shared libraries, and two small replacements for wget and httpd. Limit the time of wget with `timeout 5 wget ..`,
+because Debian 12's busybox crashes on `wget -T`.
 
 The site's own helpers run in `dms.local/files`, which never has busybox, so they work alike on every machine.
 """

@@ -393,7 +393,7 @@ def _has_started(allocation: Allocation) -> bool:
 
 
 class AttemptLog:
-    """The log of one attempt; implements `workers.logs.source.AttemptLogSource`."""
+    """The log of one attempt; implements `AttemptLogSource`."""
 
     def __init__(self, allocation: Allocation, number: int) -> None:
         self.allocation = preview_next_attempt(allocation) if number > allocation.attempt else allocation

@@ -241,7 +241,7 @@ def enforce_disk_limit(allocation: Allocation, in_volumes: int = 0) -> int:
             find_largest_disk_use, allocation, get_allocation_executor(allocation), used - in_volumes
         )
         if used <= granted:
-            if not allocation.parsed_spec.resources.uses_free_disk:  # `free_disk` knows their limit
+            if not allocation.parsed_spec.resources.uses_free_disk:  # `enforce_free_disk` knows their limit
                 warn_near_disk_limit(allocation, used, granted, place=find_location)
             return used
         volume_note = f" ({format_byte_size(in_volumes)} of that to its volumes)" if in_volumes else ""

@@ -1,7 +1,8 @@
 """The actions that prepare and start an instance. A second start of an attempt adopts its execution.
 
-Three problems appear only at the start: a port that another program uses, a missing device, and a missing command that
-a mount or a provisioning script should have supplied.
+The preparation finds most failures while the instance being replaced still runs. Three problems appear only at the
+start: a port that another program uses, a missing device, and a missing command that a mount or a provisioning script
+should have supplied.
 
 A failed preparation is recorded as an attempt that did not start. The output of a build begins the first attempt's
 log.

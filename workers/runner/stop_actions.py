@@ -1,6 +1,7 @@
 """The actions that stop an instance after its `pre_stop` hooks, and that collect one which has ended by itself.
 
-The ended execution still has both. Whatever follows the end, such as a retry or a move, therefore loses nothing.
+The end of a job's attempt is postponed while the disk has no space for its log or its results. The ended execution
+still has both. Whatever follows the end, such as a retry or a move, therefore loses nothing.
 """
 
 import logging

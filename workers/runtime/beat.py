@@ -3,8 +3,8 @@
 django-celery-beat is not used. With this schedule its scheduler made 28 queries a second and took twice the processor
 time of Celery's own, every process took 7 MB more, and its admin lets people run any task.
 
-Beat asks at each look, so nobody has to tell it of a new row. A condition may be wider than its sweep's own query, but
-never narrower.
+Beat asks the database at each look what the sweeps have to look after, so nobody has to tell it of a new row. A
+condition may be wider than its sweep's own query, but never narrower.
 """
 
 import functools

@@ -1,6 +1,6 @@
 """Gets an allocation's secrets from this site or another one, and puts its `keys` into the container.
 
-They travel sealed for the key of the node that asks. If another site does not answer at a restart, the values of the
+Secrets travel sealed for the key of the node that asks. If another site does not answer at a restart, the values of the
 attempt before are used; a first start waits.
 
 An SSH key without `dest` may log in: it becomes a line of the `authorized_keys` of the container's user. Every other

@@ -4,8 +4,8 @@ A bundle is mounted read-only from a folder that all containers share. With `rea
 copy of its own. Where the allocation mounts a volume at the same place, the files are the beginning of a new volume.
 An older volume gets them by a merge.
 
-The copy is made at each start, so it leaves those volumes out: their files are newer. A volume gets its part of the
-folder only while it is new.
+The copy is made at each start, so it leaves out the volumes that are mounted inside it: their files are newer. A volume
+gets its part of the folder only while it is new.
 """
 
 import hashlib

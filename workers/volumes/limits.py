@@ -1,6 +1,6 @@
 """Enforces the disk limit of allocations, and measures the pools on which jobs with the limit `free` draw.
 
-The limit holds for what an allocation writes to its own disk and to its volumes together.
+The disk limit holds for what an allocation writes to its own disk and to its volumes together.
 
 Stored results are in their owner's file store, which the ledger and the quota count as a volume.
 """

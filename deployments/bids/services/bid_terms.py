@@ -1,8 +1,8 @@
 """The terms of this site's bids (price, load, speed, requested fraction), and the resources reserved for them.
 
-This is lockCapability of the original, for bids. A lock is a line of the ledger like a commit, so it is counted and
-shown in the same way. It ends when the bid is committed, when the orchestrator asks for the same ensemble again, or
-when it expires.
+With the preference `lock_bids`, a node locks the resources of a bid, like lockCapability of the original. A lock is a
+line of the ledger like a commit, so it is counted and shown in the same way. It ends when the bid is committed, when
+the orchestrator asks for the same ensemble again, or when it expires.
 """
 
 from collections import Counter, defaultdict

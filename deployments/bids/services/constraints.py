@@ -3,8 +3,8 @@
 Only another try shows whether a failed start is the machine's fault. A launch that finds no other machine fails with
 the cause of the start.
 
-The orchestrator has to compare them with the cards in each bid, because a provider gets the files only after its
-commit.
+The orchestrator has to compare the versions of a job's frameworks with the cards in each bid, because a provider gets
+the files only after its commit.
 """
 
 import posixpath

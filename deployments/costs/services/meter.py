@@ -3,7 +3,7 @@
 The transaction that records a start or an end also writes the span, so a killed worker loses nothing. A span goes on
 while its instance restarts, because that keeps its resources. It does not go on while the machine is off or suspended.
 
-The price is that of this site's own copy of the bid or the contract.
+On the orchestrator, the price is that of this site's own copy of the bid or the contract.
 """
 
 import functools

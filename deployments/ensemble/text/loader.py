@@ -4,8 +4,8 @@ The loader reads the parser's events one at a time. At each event it checks size
 after expansion, so that a small text cannot expand without bounds. It constructs no objects from tags. `load` reports
 what is wrong instead of raising an exception.
 
-Such characters look like blanks and quotes, but YAML takes them for text. Without a word about them, a file would mean
-something else than it shows.
+Text from a web page, a chat or a word processor may have characters that look like blanks and quotes, but are text to
+YAML. Without a word about them, a file would mean something else than it shows.
 """
 
 import re

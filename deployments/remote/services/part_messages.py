@@ -1,7 +1,7 @@
 """Builds the message that an orchestrator has to send about a part, and stores the provider's response.
 
-A worker claims a part, sends the message that is due (`part_requests.find_due_part_message`) and stores the answer as
-facts. Every message may be sent twice.
+A worker claims a part, sends the message that is due (`find_due_part_message`) and stores the answer as facts. Every
+message may be sent twice.
 """
 
 from collections.abc import Iterator, Sequence

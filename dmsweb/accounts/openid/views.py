@@ -1,6 +1,6 @@
 """The views that send a person to the identity provider, receive them back, and accept back-channel logouts.
 
-https://openid.net/specs/openid-connect-backchannel-1_0.html
+Back-channel logout: https://openid.net/specs/openid-connect-backchannel-1_0.html
 """
 
 import logging

@@ -5,7 +5,7 @@
     .dms-results/versions/TIME/     earlier results that a download has replaced or deleted
     .dms-results/withheld/TIME/     results that must not go to their places
 
-It is on the destination's file system, so that each file gets to its place with a rename.
+The hidden folder is on the destination's file system, so that each file gets to its place with a rename.
 """
 
 import errno

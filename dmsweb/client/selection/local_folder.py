@@ -2,7 +2,7 @@
 
 Git itself is asked only for its settings and its index. Without it, the default settings count, and no file is tracked.
 
-The file lies among the hash caches. Each record is a path with its stamp, and is true by itself.
+The cache of harmless files lies among the hash caches. Each record is a path with its stamp, and is true by itself.
 """
 
 import os

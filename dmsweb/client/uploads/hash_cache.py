@@ -5,7 +5,8 @@
 The file has names and hashes, but no content. It is replaced as a whole, and a damaged one counts as empty. Each record
 is true by itself, so it does not matter which of two uploads writes last.
 
-No program can set that time, so it also reveals an edit that keeps the size and the modification time.
+No program can set a file's change time (ctime), so it also reveals an edit that keeps the size and the modification
+time.
 """
 
 import os

@@ -1,9 +1,10 @@
 """Successions in the ledger: new instances are promised the room of outdated ones, which still hold it.
 
-It starts only when they have ended. So the node counts the larger of both for each resource, and not their sum.
+A new instance starts only when these *lenders* have ended. So the node counts the larger of both for each resource, and
+not their sum.
 
 A deployment that replaces others waits for all their lines, and for those who already wait for these. Within one
-deployment a new instance waits for outdated ones, which `lending` chooses.
+deployment a new instance waits for outdated ones, which `CapacityLender` chooses.
 
 Each new instance first gets the room of the one that it replaces. Those for which that is too small wait together, in
 the room of further outdated ones. What is free after that lets instances run beside those that they replace.

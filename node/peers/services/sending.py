@@ -1,7 +1,7 @@
 """Messages to other sites, singly or in parallel: destination, address, retries, and outcome.
 
-The work must not touch the database. The caller stores the results, in one thread with one connection, so that no
-thread leaves a connection open.
+Work that runs in parallel must not touch the database. The caller stores the results, in one thread with one
+connection, so that no thread leaves a connection open.
 """
 
 import contextvars

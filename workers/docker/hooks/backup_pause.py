@@ -1,6 +1,6 @@
 """Pauses a container while a backup reads its volumes, and keeps commands from starting during the pause.
 
-Three things end it: its terminal, at the latest after `backup_pause_s`; a shell that outlives the process of the
+Three things end a pause: its terminal, at the latest after `backup_pause_s`; a shell that outlives the process of the
 terminal; and, if both were killed, the node's next look at the marks of pauses.
 
 A pause also freezes a command that is half started. Docker then waits for that command with a lock which `unpause`

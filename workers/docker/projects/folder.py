@@ -3,7 +3,7 @@
     files/        what a job's container has as its working folder
     stamps.json   the `Stamps` of those files
     origin.json   its `Origin`
-    results.json  what its last job has written: see `adoption`
+    results.json  what its last job has written: see `WrittenFiles` in `pool.py`
 
 A job can set the size and the modification time of a file, but not its ctime, which every change moves. So a file with
 the recorded inode and ctime is still the uploaded one, and nobody has to read it. The engine writes the files, because

@@ -6,8 +6,9 @@
 A copy counts as the disk of its job, and then as a part of the person's cache, outside the folder that jobs mount. It
 changes hands by a rename. It is compared with its stamps each time, so a crash at any point costs only time.
 
-Their hashes are those of the job's results, which the node has read after the job's end. A file that has not changed
-since then gets a stamp, like an uploaded one. The next start deletes it unless its upload has this very version.
+A copy keeps the files that its job has written, because the next upload probably has them. Their hashes are those of
+the job's results, which the node has read after the job's end. A file that has not changed since then gets a stamp,
+like an uploaded one. The next start deletes it unless its upload has this very version.
 """
 
 import heapq

@@ -1,6 +1,6 @@
 """What confines a container: its rights, its SELinux labels, and the limits that some engines cannot apply.
 
-`deployments.rules.container_rights` describes the default set and the tight one.
+`deployments.rules.container_rights` describes the default set of rights and the tight one.
 
 The kernels of some storage appliances have no CPU quota, Raspberry Pi OS starts without the memory controller, and an
 engine without root has only the controllers that its user was given. Containers run there without these limits.

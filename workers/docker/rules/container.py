@@ -4,10 +4,10 @@ The scripts are copied into the created container, which also works with a remot
 replaces itself by the command, whose words it passes on unchanged.
 
 A folder inside a volume is never mounted by its path: a workload could replace it with a link, which the engine would
-follow on the machine. It becomes a volume of the engine, which `starting.subpaths` checks and holds.
+follow on the machine. It becomes a volume of the engine, which `hold_subpath_mounts` checks and holds.
 
-The node makes these checks itself, as it does those of ensembles: often until the first success, so that dependents
-start soon. The engine's own checks are therefore switched off.
+The node runs an image's health check (HEALTHCHECK) itself, as it does those of ensembles: often until the first
+success, so that dependents start soon. The engine's own checks are therefore switched off.
 """
 
 import base64

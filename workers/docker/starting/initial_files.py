@@ -1,6 +1,7 @@
 """Puts the provision scripts, the ensemble's files and the user's account into a container before it starts.
 
-Without one, HOME is `/`, which that user cannot write to, and programs that ask for the user's name fail.
+An image may have no account for the user, as after `--user 1000`. HOME is then `/`, which that user cannot write to,
+and programs that ask for the user's name fail.
 """
 
 import io

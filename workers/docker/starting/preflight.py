@@ -1,7 +1,7 @@
 """Finds in advance what would fail the start of a container, and remembers the executions that were prepared.
 
-The engine checks the options when it creates that container. Its files show whether the user and the command exist.
-What a mount or a copied file may bring is left to the start.
+The engine checks the options when it creates a container that has no volumes, ports or network and never starts. Its
+files show whether the user and the command exist. What a mount or a copied file may bring is left to the start.
 """
 
 import posixpath

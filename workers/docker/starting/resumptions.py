@@ -1,8 +1,8 @@
 """Resumes an allocation in its previous container, or carries the files into a new one if it must be replaced.
 
 The container gets the name of the new execution. Its labels cannot change and its log goes on, so a small file with
-that name says whose it is now and where the new attempt begins. Its GPUs, ports and secrets cannot change either:
-for others, `file_copier` brings its files into a new container.
+that name says whose it is now and where the new attempt begins. Its GPUs, ports and secrets cannot change either: for
+others, `ContainerFileCopier` brings its files into a new container.
 
 The new container's own layer becomes what the old one's was. A commit would be quicker. But its image would hold the
 secrets of the environment, add a layer each time, and keep deleted files where no disk limit counts them.

@@ -3,9 +3,9 @@
 The node mounts a folder of its own wherever the engine would make an anonymous volume, which would go with its
 container. Files travel through the engine, which may give them any owner even if the site may not.
 
-A check of the path before the start would not do, because a running workload may swap a folder for a link after it. So
-the check looks at the finished mount. The engine mounts one of its volumes for its first user, and gives the same mount
-to all who come while that one lasts:
+A subfolder must lie inside its volume. A check of the path before the start would not do, because a running workload
+may swap a folder for a link after it. So the check looks at the finished mount. The engine mounts one of its volumes
+for its first user, and gives the same mount to all who come while that one lasts:
 
 1. A link leads the engine's volume to the folder.
 2. A holder starts with the engine's volume and the whole volume. It confirms that the one lies inside the other.

@@ -1,7 +1,7 @@
 """Makes one image from another: copies files, changes its settings, runs commands and measures their writes.
 
-Such a container has the rights, the limits and the network of the allocation, and its changes become the next image.
-The engine's own builder could limit neither its rights nor its processes.
+A command's container has the rights, the limits and the network of the allocation, and its changes become the next
+image. The engine's own builder could limit neither its rights nor its processes.
 """
 
 import hashlib

@@ -1,6 +1,7 @@
 """Makes a deployment's names lead to its containers and load balancers, and drains containers that leave.
 
-Its process only sleeps. The kernel forwards by the rules in its network namespace, which end with the container.
+A load balancer is a container with a service's names and public ports, whose process only sleeps. The kernel forwards
+by the rules in its network namespace, which end with the container.
 """
 
 import hashlib

@@ -9,7 +9,8 @@ These settings differ from the library's defaults:
 * The library's own search for connections is off: `links.py` knows which sites matter.
 * Peers may open half of the connections. The library reserves some for this host only together with that search.
 
-It waits for the peer's greeting before it names the protocol. The specification allows sending both at once:
+The library waits for the peer's greeting before it names the protocol of a new stream. The specification allows sending
+both at once:
 
 https://github.com/libp2p/specs/blob/master/connections/README.md#multistream-select
 """
