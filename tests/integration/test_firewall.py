@@ -42,8 +42,7 @@ from tests.support.engine_machines import BEYOND, INTERNET_NAME
 from tests.support.namespaces import MOCK_PORT, Namespace
 from tests.support.node.hardware import make_node
 from workers.executors.base import Cause, ExecutionState, ExecutorError
-from workers.firewall import firewall as verifier
-from workers.firewall import rules, table
+from workers.firewall import firewall, rules, table
 from workers.firewall.watch import STOPPED, FirewallWatch
 from workers.images.base import REFERENCE
 
@@ -280,7 +279,7 @@ def test_verification_notices_a_leak_and_leaves_nothing(
     node: GuardedRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(table, "DEFAULT_GUARDED_EGRESS", OPEN)  # the table lets the test guest pass
-    monkeypatch.setattr(verifier, "TRIES", 1)
+    monkeypatch.setattr(firewall, "TRIES", 1)
     assert node.firewall.verify().detail == "a test guest has reached this machine"
     assert (node.left(), node.rules()) == ([], "")
 

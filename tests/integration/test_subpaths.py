@@ -11,7 +11,7 @@ from docker import DockerClient
 
 from tests.integration.docker_rig import Rig, rig
 from workers.docker.rules.container import format_container_name
-from workers.docker.starting import volumes as subpaths
+from workers.docker.starting import volumes
 from workers.executors.base import ExecutorError
 from workers.executors.order import Mount
 
@@ -81,7 +81,7 @@ def test_a_subpath_that_is_no_folder_of_the_volume_fails_the_start(
 def test_symlink_created_after_the_first_check_fails_the_start(
     rig: Rig, public: Mount, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(subpaths, "_require_folder", lambda *_: swap(public))
+    monkeypatch.setattr(volumes, "_require_folder", lambda *_: swap(public))
     with pytest.raises(ExecutorError, match="is no folder in it"):
         rig.start("true", mounts=(public,))
 

@@ -62,7 +62,7 @@ from workers.logs.storage import (
     store_attempt_log,
 )
 from workers.storage.attempts import LOG, fetch_stored_logs, has_log_copy, load_stored_attempts
-from workers.streams import node as stream_requests
+from workers.streams import node
 from workers.streams.node import (
     NodeAwayError,
     is_sibling_node,
@@ -97,7 +97,7 @@ class AllocationLogs:
         allocation = Allocation.objects.select_related("node__identity").get(pk=allocation_id)
         allocation, query = resolve_log_instance(allocation, query)
         if _is_only_on_its_node(allocation, query):
-            request = stream_requests.LogText(allocation.pk, query, notices_apart=tell is not None)
+            request = node.LogText(allocation.pk, query, notices_apart=tell is not None)
             return _stream_until_node_lost(read_node_stream(allocation.node, request, stopped, tell), tell)
         _fetch_from_site_storage(allocation, query)
         if load_allocation_site(allocation):
@@ -126,8 +126,8 @@ class AllocationLogs:
         allocation = Allocation.objects.select_related("node__identity").get(pk=allocation_id)
         allocation, query = resolve_log_instance(allocation, query)
         if _is_only_on_its_node(allocation, query):
-            request = stream_requests.LogPart(allocation.pk, query, str(cursor), most_bytes, wait_s)
-            part = stream_requests.PartOfLog(**json.loads(request_from_node(allocation.node, request)))
+            request = node.LogPart(allocation.pk, query, str(cursor), most_bytes, wait_s)
+            part = node.PartOfLog(**json.loads(request_from_node(allocation.node, request)))
             cursor.copy_from(Cursor.parse(part.cursor))
             return LogChunk(unpack_log_pieces(part.data, 4 * NUMBERS.stream_part_text_bytes), part.end)
         _fetch_from_site_storage(allocation, query)
@@ -168,7 +168,7 @@ class AllocationLogs:
         allocation = Allocation.objects.select_related("node").get(pk=allocation_id)
         if _is_only_on_its_node(allocation, LogQuery()):
             numbers: list[int] = json.loads(
-                request_from_node(allocation.node, stream_requests.LogAttempts(allocation.pk))
+                request_from_node(allocation.node, node.LogAttempts(allocation.pk))
             )
             return numbers
         # Another machine may have the logs of earlier instances. It keeps the last attempt of each.
@@ -184,9 +184,7 @@ class AllocationLogs:
         """Write both streams to files as they are now, and return their folder."""
         allocation = Allocation.objects.select_related("node__identity").get(pk=allocation_id)
         if _is_only_on_its_node(allocation, LogQuery()):
-            return str(
-                json.loads(request_from_node(allocation.node, stream_requests.LogFolder(allocation.pk)))
-            )
+            return str(json.loads(request_from_node(allocation.node, node.LogFolder(allocation.pk))))
         _fetch_from_site_storage(allocation, LogQuery())
         has_ended = allocation.status in states.ALLOCATION_TERMINAL
         if load_allocation_site(allocation) and not (has_ended and remote.has_complete_log(allocation)):

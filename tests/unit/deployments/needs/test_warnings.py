@@ -11,7 +11,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import authorize
 from deployments.messages import After
 from deployments.models import Dataset, Deployment, Schedule
-from deployments.needs import checks as data
+from deployments.needs import checks
 from deployments.needs.commands import AT_RISK, DATA_AT_RISK
 from deployments.needs.previews import preview_leaving, preview_site_end
 from deployments.needs.watch import start_needs_watch
@@ -96,7 +96,7 @@ def test_refusal_says_whether_data_would_be_deleted(site):
 
 
 def test_each_behavior_that_can_delete_data_needs_confirmation_or_is_called_delete():
-    losses = {data.find_container_needs, data.find_results_needs, data.find_volume_needs}
+    losses = {checks.find_container_needs, checks.find_results_needs, checks.find_volume_needs}
     for path, finders in AT_RISK.items():
         assert path.endswith("/delete") or losses.intersection(finders) <= set(DATA_AT_RISK.get(path, ())), (
             path

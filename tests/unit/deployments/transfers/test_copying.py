@@ -20,7 +20,7 @@ from deployments.quotas.services import set_quota
 from deployments.rules.states import TransferState
 from deployments.transfers.incoming import prune_incoming_copies
 from deployments.transfers.services import delete_transfer_source, start_transfer
-from deployments.volumes import messages as site_messages
+from deployments.volumes import messages
 from deployments.worker_interfaces import ExecCommand, OpenFailedError
 from dmsweb.accounts.services import create_user
 from node.models import Node, Peer, Volume
@@ -184,16 +184,16 @@ def test_provider_lists_a_copy_only_when_complete_and_ignores_late_requests(
     place: VolumeSite, site: Identity
 ) -> None:
     asked = {"Peer": place.node.peer_id, "Name": "data", "Key": KEY}
-    assert place.ask(site_messages.RECEIVE, site, **asked) == {"Whole": False}
-    assert place.ask(site_messages.LIST, site)["Volumes"] == []
-    get_refusal("not_found", place, site_messages.KEEP, site, **asked | {"Key": "1" * 32})
+    assert place.ask(messages.RECEIVE, site, **asked) == {"Whole": False}
+    assert place.ask(messages.LIST, site)["Volumes"] == []
+    get_refusal("not_found", place, messages.KEEP, site, **asked | {"Key": "1" * 32})
     for _ in range(2):
-        place.ask(site_messages.KEEP, site, **asked)
-        assert place.ask(site_messages.RECEIVE, site, **asked) == {"Whole": True}
-    assert [one["Name"] for one in place.ask(site_messages.LIST, site)["Volumes"]] == ["data"]
+        place.ask(messages.KEEP, site, **asked)
+        assert place.ask(messages.RECEIVE, site, **asked) == {"Whole": True}
+    assert [one["Name"] for one in place.ask(messages.LIST, site)["Volumes"]] == ["data"]
     with pytest.raises(OpenFailedError, match="receives no copy"):
         AllocationTerminals().open_volume(Volume.objects.get().pk, ExecCommand(files="receive", argv=("/",)))
-    get_refusal("volume_exists", place, site_messages.RECEIVE, site, **asked | {"Key": "1" * 32})
+    get_refusal("volume_exists", place, messages.RECEIVE, site, **asked | {"Key": "1" * 32})
 
 
 def test_sync_gets_no_secret_that_a_service_has_left_in_its_volume(place: VolumeSite) -> None:
@@ -234,8 +234,8 @@ def test_a_site_reaches_no_volume_of_another_owner(place: VolumeSite, site: Iden
     place.volume("data")
     named = {"Peer": place.node.peer_id, "Name": "data"}
     for act in ("send", "receive"):
-        get_refusal("not_found", place, site_messages.FILES, site, **named, Files=act, Command=["/"])
-    for path in (site_messages.RECEIVE, site_messages.KEEP):
+        get_refusal("not_found", place, messages.FILES, site, **named, Files=act, Command=["/"])
+    for path in (messages.RECEIVE, messages.KEEP):
         place.ask(path, site, **named, Key=KEY, Replace=True)
     VolumeMeter().sweep(place.node)
     assert (place.folder("data") / "notes").read_text() == "notes"
@@ -244,12 +244,12 @@ def test_a_site_reaches_no_volume_of_another_owner(place: VolumeSite, site: Iden
 def test_provider_enforces_its_limits_and_deletes_abandoned_copies(place: VolumeSite, site: Identity) -> None:
     asked = {"Peer": place.node.peer_id, "Name": "data", "Key": KEY}
     Node.objects.update(preferences={"owners": {"deny": [site.did]}})
-    get_refusal("not_taken", place, site_messages.RECEIVE, site, **asked)
+    get_refusal("not_taken", place, messages.RECEIVE, site, **asked)
     Node.objects.update(preferences={"owner_share": 10})
     assert "10 %" in get_refusal(
-        "no_room", place, site_messages.RECEIVE, site, **asked, SizeBytes=6 * factories.GIB
+        "no_room", place, messages.RECEIVE, site, **asked, SizeBytes=6 * factories.GIB
     )
-    place.ask(site_messages.RECEIVE, site, **asked)
+    place.ask(messages.RECEIVE, site, **asked)
     assert prune_incoming_copies(timezone.now()) == 0
     assert prune_incoming_copies(timezone.now() + timedelta(seconds=NUMBERS.transfer_patience_s + 1)) == 1
     assert Volume.objects.get().delete_wanted

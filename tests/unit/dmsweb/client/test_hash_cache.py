@@ -17,8 +17,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.formats.bundle import Bundle, compute_chunk_digest
 from deployments.formats.entries import BUNDLE_CHUNK_BYTES, FILE, FOLDER, LINK, NS, ROOT, BundleEntry
 from dmsweb.client.selection.upload import UploadOptions, select_upload
-from dmsweb.client.uploads import hash_cache as change_times
-from dmsweb.client.uploads import scan
+from dmsweb.client.uploads import hash_cache, scan
 from dmsweb.client.uploads import upload as uploading
 from dmsweb.client.uploads.hash_cache import TICK_NS
 from dmsweb.client.uploads.scan import scan_into_bundle
@@ -47,7 +46,7 @@ class Laptop:
             return content
 
         monkeypatch.setattr(scan._SectionReader, "_read_content", note_reading)
-        monkeypatch.setattr(change_times, "has_reliable_change_times", lambda place, device: True)
+        monkeypatch.setattr(hash_cache, "has_reliable_change_times", lambda place, device: True)
 
     def upload(self, site: Any = None) -> dict[str, bytes]:
         """Return the files as the site has them."""
@@ -130,11 +129,11 @@ def test_writes_through_mmap_are_uploaded(laptop: Laptop) -> None:
 def test_young_file_is_not_remembered_where_writers_cannot_be_seen(
     laptop: Laptop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(change_times, "sys", Mock(platform="darwin"))
+    monkeypatch.setattr(hash_cache, "sys", Mock(platform="darwin"))
     (laptop.folder / "large").touch()
     laptop.upload(), laptop.upload()
     assert "large" in laptop.read
-    monkeypatch.setattr(change_times, "WRITES_END_NS", TICK_NS)
+    monkeypatch.setattr(hash_cache, "WRITES_END_NS", TICK_NS)
     laptop.upload(), laptop.upload()
     assert not laptop.read
 
@@ -163,11 +162,11 @@ def test_file_is_remembered_only_after_its_clock_has_moved_on(
     folder: Path, monkeypatch: pytest.MonkeyPatch, changed_ns: int, is_settled: bool
 ) -> None:
     now_ns = 1_000 * NS + NS // 2
-    monkeypatch.setattr(change_times, "time", Mock(time_ns=lambda: now_ns))
-    monkeypatch.setattr(change_times, "has_reliable_change_times", lambda place, device: True)
+    monkeypatch.setattr(hash_cache, "time", Mock(time_ns=lambda: now_ns))
+    monkeypatch.setattr(hash_cache, "has_reliable_change_times", lambda place, device: True)
     with (folder / "large").open("rb") as file:
         status = Mock(st_ctime_ns=now_ns + changed_ns)
-        assert change_times.ChangeTimes().is_settled(b"large", status, file.fileno()) is is_settled
+        assert hash_cache.ChangeTimes().is_settled(b"large", status, file.fileno()) is is_settled
 
 
 @pytest.mark.parametrize(
@@ -180,15 +179,15 @@ def test_only_known_file_systems_have_reliable_change_times(
 ) -> None:
     mounts = f"a /my\\040disk autofs rw\nb /my\\040disk {kind} rw\nc / ext4 rw\nd /my\\040disk/a ext4 rw\n"
     (tmp_path / "mounts").write_text(mounts)
-    monkeypatch.setattr(change_times, "MOUNTS", tmp_path / "mounts")
-    monkeypatch.setattr(change_times, "sys", Mock(platform=platform))
-    assert change_times.has_reliable_change_times(b"/my disk/ab", 1) is is_reliable
+    monkeypatch.setattr(hash_cache, "MOUNTS", tmp_path / "mounts")
+    monkeypatch.setattr(hash_cache, "sys", Mock(platform=platform))
+    assert hash_cache.has_reliable_change_times(b"/my disk/ab", 1) is is_reliable
 
 
 def test_files_without_reliable_change_times_are_always_read(
     laptop: Laptop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(change_times, "has_reliable_change_times", lambda place, device: False)
+    monkeypatch.setattr(hash_cache, "has_reliable_change_times", lambda place, device: False)
     shutil.rmtree(laptop.site.home.root)
     laptop.upload(), laptop.upload()
     assert len(laptop.read) == 301 and not laptop.site.bodies

@@ -14,7 +14,7 @@ from asgiref.sync import async_to_sync
 
 from capabilities.config.numbers import NUMBERS
 from deployments.code.rules import retention
-from deployments.comparisons import services as code_marks
+from deployments.comparisons import services
 from deployments.comparisons.rules import OLDER_CODE, OUTDATED_TASK, UNKNOWN_CODE
 from deployments.ensemble.workload.python import PythonEnvironment
 from deployments.formats.archives import open_chunk_stream
@@ -235,7 +235,7 @@ def test_continued_job_and_unknown_code_are_named(lab):
 
 
 def test_no_run_is_best_before_all_have_their_marks(lab, monkeypatch):
-    monkeypatch.setattr(code_marks, "READING_S", -1)
+    monkeypatch.setattr(services, "READING_S", -1)
     for files in (PROJECT, FIXED):
         store_changes(lab.run(files), {"metrics.csv": format_losses(1)})
     assert [bool(lab.get("comparison", run="train")["best"]) for _ in range(2)] == [False, True]
