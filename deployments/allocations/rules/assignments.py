@@ -1,4 +1,4 @@
-"""What the site wants of an instance, how long its stop may take, and what the node reports about it."""
+"""The site's assignment for an instance, the time limit of its stop, and the node's reports about it."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""What `run` prints about its job: the progress of the start, the command's output, and the outcome."""
+"""Prints the job of `run`: the progress of the start, the command's output, and the outcome."""
 
 import base64
 import errno

@@ -60,7 +60,7 @@ SERVICE_OPTIONS = frozenset({"deployment", "files", "no_deps"})
 class RunOptions(NamedTuple):
     """The arguments and options of `run`. A dataclass of this size would slow the start of the command."""
 
-    # What runs.
+    # The image or script, and its command.
     words: tuple[str, ...]
     entrypoint: str
     executor: str
@@ -106,7 +106,7 @@ class RunOptions(NamedTuple):
     stop_timeout: float | None
     move_after: float | None
     sleep_after: float | None
-    # What the command line does meanwhile.
+    # The command line's behavior meanwhile.
     detach: bool
     timeout: float | None
     remove: bool

@@ -1,4 +1,4 @@
-"""What the main lists of the admin share: their base class, cells and filters."""
+"""The base class, cells and filters of the admin's main lists."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""What this site and each peer may do at each other, and the shared pools with their members."""
+"""Reads the rights that this site and each peer have at each other, and the shared pools with their members."""
 
 import time
 from collections import defaultdict

@@ -1,4 +1,4 @@
-"""What confines a container: its rights, its SELinux labels, and the limits that some engines cannot apply.
+"""The confinement of a container: its rights, its SELinux labels, and the limits that some engines cannot apply.
 
 `deployments.rules.container_rights` describes the default set of rights and the tight one.
 
