@@ -153,7 +153,7 @@ def test_logs_results_and_copies_outlive_the_worker_and_a_job_continues_on_the_h
         page.get_by_role("button", name="Continue elsewhere").click()
         expect(page.get_by_text("it may run twice until rack is reached")).to_be_visible()
         page.get_by_role("button", name="Move it").click()
-        wait_for(lambda: host.read(f"/deployments/{job.id}/")["status"] == "Completed", what="its end")
+        assert host.cli("deployments", "wait", job.id).stdout == "0\n"
         assert window.complaints == []
     assert host.cli("logs", "training").stdout == "found 1\n"
 
