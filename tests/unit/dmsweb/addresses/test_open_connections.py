@@ -399,6 +399,6 @@ async def test_every_socket_and_streaming_response_is_in_the_connection_matrix()
     )
     # These serve nobody for long: they limit the time of a body, or only pass a request on.
     short = {"dmsweb/origins.py", "dmsweb/request_threads.py", "dmsweb/accounts/password/gate.py"}
-    short |= {f"dmsweb/api/{name}.py" for name in ("bandwidth", "limits", "request_head", "streams")}
+    short |= {f"dmsweb/api/{name}.py" for name in ("actor", "limits", "streams")}
     short |= {"dmsweb/setup/web.py", "dmsweb/site/middleware.py", "dmsweb/login_binding.py"}
     assert sockets | streams - short == {*SERVED_BY.values(), *OF_SITES}
