@@ -22,7 +22,7 @@ from node.peers.services import revocations as revoking
 from node.peers.services.outgoing import REVOKE
 from tests.support.node.fake_site import FakeSite
 from tests.support.node.messaging import Sender, create_local_site, parse_reply
-from workers.p2p.loop.gossip import BroadcastInspector
+from workers.p2p.loop.broadcast_envelopes import BroadcastInspector
 from workers.p2p.site import SiteCalls
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
