@@ -26,9 +26,9 @@ from multiaddr import Multiaddr
 from multiaddr.exceptions import ResolutionError
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.rules.backoff import compute_backoff_s
 from capabilities.rules.refusal import Refusal
 from node.peers.rules.multiaddr import multiaddr_check
+from workers.p2p.loop.backoff import Backoff
 from workers.p2p.loop.host import HostComponents
 from workers.p2p.loop.streams import (
     LIBP2P_ERRORS,
@@ -93,26 +93,6 @@ class LoadAwareTimeouts:
                 self._late_at = trio.current_time()
             for scope, last in self._waiting.items():
                 scope.deadline = min(last, scope.deadline + min(STEP_S + late_s, TURNS * late_s))
-
-
-@dataclass(slots=True)
-class Backoff:
-    """Growing pauses between tries, which a random `fraction` from 0 to 1 makes uneven."""
-
-    first_s: float
-    most_s: float
-    failed: int = 0
-    due_at: float = 0.0
-
-    def record_failure(self, now: float, fraction: float) -> None:
-        """Record a failed try and set the time of the next one."""
-        pause_s = compute_backoff_s(self.failed, self.first_s, self.most_s)
-        self.failed += 1
-        self.due_at = now + pause_s * (0.5 + fraction / 2)
-
-    def reset(self) -> None:
-        """Reset the pause."""
-        self.failed, self.due_at = 0, 0.0
 
 
 @dataclass(slots=True)

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.rules.refusal import Refusal
-from workers.p2p.loop.dialer import Backoff
+from workers.p2p.loop.backoff import Backoff
 from workers.p2p.port import choose_p2p_port
 from workers.p2p.rules import (
     FrameError,
