@@ -313,7 +313,7 @@ def keep_differences(parameters_by_run: Mapping[str, Mapping[str, str]]) -> dict
 def drop_repeated_parameters(
     parameters_by_run: Mapping[str, Mapping[str, str]], array_tasks: Collection[str]
 ) -> dict[str, dict[str, str]]:
-    """Return the parameters without those that only repeat another, as `--lr '{RATE}'` does in a sweep.
+    """Return the parameters without those that only repeat another, as the argument `{RATE}` does in a sweep.
 
     A parameter stays if a run has it that is not among `array_tasks`, because there equal values are a coincidence.
     """
