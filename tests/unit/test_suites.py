@@ -49,7 +49,7 @@ def estimate_release_seconds():
     ("estimate_seconds", "budget_minutes"),
     [
         (estimate_quick_seconds, 2),
-        pytest.param(estimate_ci_seconds, 20, marks=over_budget),
+        (estimate_ci_seconds, 20),
         pytest.param(estimate_release_seconds, 60, marks=over_budget),
     ],
 )
