@@ -127,7 +127,10 @@ def test_closing_the_socket_ends_the_command(site: Site, name: str, places: dict
 
 def test_exec_is_recorded_in_the_audit_log_and_timeline(site: Site, places: dict[str, str]) -> None:
     run_exec(site, "in-process", "--", "sh", "-c", "echo noted; exit 6")
-    ended, asked = list_audit_entries(site, "allowed")[:2]
+    # The end of an earlier test's session may be recorded in between.
+    ended, asked = (
+        entry for entry in list_audit_entries(site, "allowed") if "echo noted" in str(entry["request"])
+    )
     assert asked["request"]["Command"] == ["sh", "-c", "echo noted; exit 6"]
     assert asked["source"] == "cli"
     assert ended["request"]["ExitCode"] == 6
