@@ -39,11 +39,15 @@ class Identity(models.Model):
     """A DID that this site knows. Owners, invokers and nodes are identities; a web user has exactly one."""
 
     class Kind(models.TextChoices):
-        """Whether the DID belongs to a node, a person or another site."""
+        """Whether the DID belongs to a node, one of the site's own people, another site or a guest account."""
 
         NODE = "node"
         USER = "user"
         PEER = "peer"
+        GUEST = "guest"
+
+    # For queries; `is_guest` asks a row.
+    GUEST_KINDS = (Kind.PEER, Kind.GUEST)
 
     did = models.CharField(
         "DID",
@@ -54,7 +58,7 @@ class Identity(models.Model):
     kind = models.CharField(
         max_length=8,
         choices=Kind.choices,
-        help_text="Whether the identity belongs to a node, to a person or to another site.",
+        help_text="Whether the identity belongs to a node, a person of this site, another site or a guest account.",
     )
     name = models.CharField(max_length=150, help_text="The name that people see in place of the DID.")
     user = models.OneToOneField(
@@ -82,6 +86,16 @@ class Identity(models.Model):
 
     def __str__(self) -> str:
         return self.name or self.did
+
+    @property
+    def is_guest(self) -> bool:
+        """Whether this site only lends machines to the identity, and so confines its work."""
+        return self.kind in self.GUEST_KINDS
+
+    @property
+    def is_guest_account(self) -> bool:
+        """Whether the identity is a guest who has an account here, and no site of their own."""
+        return self.kind == self.Kind.GUEST
 
     @property
     def is_disabled(self) -> bool:

@@ -45,6 +45,11 @@ class Home:
         return self.root == SERVICE
 
     @property
+    def has_site(self) -> bool:
+        """Whether a site has been started in this home. A laptop's home holds only logins and caches."""
+        return self.path("secrets", "cli-token").exists()
+
+    @property
     def autostart_unit(self) -> Path:
         """The systemd unit with which `dms site autostart` starts the site of this home."""
         return Path(f"/etc/systemd/system/dms-site-{self._digest}.service")

@@ -15,6 +15,8 @@ from node.backups.models import BackupRepository as BackupRepository
 from node.backups.models import BackupRun as BackupRun
 from node.backups.models import Snapshot as Snapshot
 from node.firewall.models import FirewallRule as FirewallRule
+from node.guests.models import Computer as Computer
+from node.guests.models import GuestAgreement as GuestAgreement
 from node.hosts.models import Host as Host
 from node.hosts.models import Leadership as Leadership
 from node.images.models import Image as Image

@@ -1,7 +1,10 @@
-"""The site that `login` chose, with its API token. Every command reads this file, so it loads little."""
+"""The sites that this computer may use, with their API tokens. Every command reads them, so this loads little.
+
+`login` saves one site, which then takes the place of the machine's own. `machines join` saves one for each link.
+"""
 
 import json
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, fields
 from pathlib import Path
 
 from capabilities.rules.atomic_files import PRIVATE, write_atomically
@@ -9,29 +12,29 @@ from dmsweb.home import Home
 lazy from capabilities.rules.certificate_pins import split_pinned_link
 
 FILE = "login.json"
+JOINED_FOLDER = "sites"
+# A joined site's address is this and its name, if the agent reaches it by its key.
+AGENT_SCHEME = "dmsweb://"
 
 
 @dataclass(frozen=True, slots=True)
 class SavedLogin:
-    """A site on another machine, the API token for it, and the fingerprint of its certificate if that is pinned."""
+    """A site on another machine, the API token for it, and the fingerprint of its certificate if that is pinned.
+
+    A joined site also has a `name` that is unique on this computer, its `did`, and maybe the address of its `endpoint`.
+    """
 
     url: str
     token: str
     pin: str = ""
+    name: str = ""
+    did: str = ""
+    endpoint: str = ""
 
     @classmethod
     def load(cls, home: Home) -> SavedLogin | None:
-        """Return the saved login, or None."""
-        try:
-            document = json.loads(_get_login_path(home).read_text(encoding="utf-8"))
-            return cls(str(document["url"]), str(document["token"]), str(document.get("pin", "")))
-        except OSError, ValueError, KeyError, TypeError:
-            return None
-
-    @staticmethod
-    def delete(home: Home) -> None:
-        """Delete the saved login."""
-        _get_login_path(home).unlink(missing_ok=True)
+        """Return the site of `login`, or None."""
+        return _read_login(home.path(FILE))
 
     def matches_link(self, link: str) -> bool:
         """Return whether the token may go to `link`. A link with another fingerprint may lead to another server."""
@@ -40,18 +43,47 @@ class SavedLogin:
 
     def save(self, home: Home) -> None:
         """Write the login so that only this user can read it."""
-        path = _get_login_path(home)
-        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        write_atomically(path, json.dumps(asdict(self)), mode=PRIVATE)
+        path = self._get_path(home)
+        home.root.mkdir(mode=0o700, parents=True, exist_ok=True)
+        path.parent.mkdir(mode=0o700, exist_ok=True)
+        write_atomically(path, json.dumps(asdict(self)), mode=PRIVATE, is_durable=True)
+
+    def delete(self, home: Home) -> None:
+        """Delete the saved login."""
+        self._get_path(home).unlink(missing_ok=True)
+
+    def _get_path(self, home: Home) -> Path:
+        return home.path(JOINED_FOLDER, f"{self.name}.json") if self.name else home.path(FILE)
 
 
-def _get_login_path(home: Home) -> Path:
-    return home.root / FILE
+def _read_login(path: Path) -> SavedLogin | None:
+    try:
+        document = json.loads(path.read_text(encoding="utf-8"))
+        names = (field.name for field in fields(SavedLogin))
+        return SavedLogin(**{name: str(document[name]) for name in names if name in document})
+    except OSError, ValueError, TypeError:
+        return None
+
+
+def list_joined_sites(home: Home) -> list[SavedLogin]:
+    """Return the sites that this computer has joined, by name."""
+    return [login for path in sorted(home.path(JOINED_FOLDER).glob("*.json")) if (login := _read_login(path))]
+
+
+def find_login(home: Home, url: str) -> SavedLogin | None:
+    """Return the saved login whose token may go to `url`."""
+    logins = filter(None, (SavedLogin.load(home), *list_joined_sites(home)))
+    return next((login for login in logins if login.matches_link(url)), None)
+
+
+def list_default_sites(home: Home) -> list[SavedLogin]:
+    """Return the sites that a command uses if it names none. An empty list stands for the machine's own site."""
+    if login := SavedLogin.load(home):
+        return [login]
+    return [] if home.has_site else list_joined_sites(home)
 
 
 def apply_saved_login(home: Home, url: str, token: str) -> tuple[str, str]:
-    """Return the address and the token to use: those of `login`, unless another site is named."""
-    saved = SavedLogin.load(home)
-    if saved is not None and (not url or saved.matches_link(url)):
-        return saved.url, token or saved.token
-    return url, token
+    """Return the address and the token to use: those of the first default site, unless another site is named."""
+    saved = find_login(home, url) if url else next(iter(list_default_sites(home)), None)
+    return (saved.url, token or saved.token) if saved else (url, token)

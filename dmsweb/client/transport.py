@@ -38,7 +38,7 @@ from dmsweb.client.connections import (
 )
 from dmsweb.client.errors import SiteRefusal
 from dmsweb.client.retry import GATEWAY_STATUSES, is_response_lost, repeat_keyed_request, retry_lost_response
-from dmsweb.client.saved_login import SavedLogin
+from dmsweb.client.saved_login import find_login
 from dmsweb.client.time_limit import send_within_limit
 from dmsweb.home import Home
 from dmsweb.launch.processes.members import list_site_urls
@@ -83,7 +83,7 @@ class Transport:
                 raise Refusal("no_token", f"{url} needs a token", hint="give --token TOKEN or set DMS_TOKEN")
             _validate_url_and_token(url, token)
             url, pin = split_pinned_link(url)
-            if not pin and (saved := SavedLogin.load(home)) and saved.url == url:
+            if not pin and (saved := find_login(home, url)):
                 pin = saved.pin
             return cls(url, token, False, home, pin)
         try:

@@ -113,5 +113,5 @@ def logout(session: Session) -> None:
         warning = "".join(f"\nrevoked with this login: {name}" for name in ended)
     except Refusal as refusal:
         warning = f"; its API token could not be revoked ({refusal.detail}), so revoke it on the site's page API tokens"
-    SavedLogin.delete(session.home)
+    saved.delete(session.home)
     session.show({"url": saved.url}, lambda out: out.print_line(f"logged out of {saved.url}{warning}"))
