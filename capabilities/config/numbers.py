@@ -149,6 +149,7 @@ class Numbers(BidNumbers):
     iroh_unknown_connection_s: float = 30.0
     iroh_unknown_connection_max_bytes: int = 4 * (1 << 20)
     iroh_handshakes_at_once: int = 16
+    agent_idle_s: float = 1800.0  # the agent of a laptop ends after so long without a command
 
     # Ensembles.
     ensemble_max_bytes: int = 1_048_576

@@ -4,13 +4,14 @@ import json
 import os
 import socket
 import ssl
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 from urllib.parse import unquote, urlencode
 from urllib.request import getproxies, proxy_bypass
 
-from urllib3 import PoolManager, ProxyManager, exceptions
+from urllib3 import HTTPConnectionPool, PoolManager, ProxyManager, Timeout, exceptions
+from urllib3.connection import HTTPConnection
 from urllib3.exceptions import LocationParseError
 from urllib3.util import Url, make_headers, parse_url
 lazy import certifi
@@ -91,6 +92,22 @@ def create_connection_pool(url: str, trust: ssl.SSLContext | bool, proxy: Proxy 
         return PoolManager(**options)
     login = make_headers(proxy_basic_auth=unquote(proxy.address.auth)) if proxy.address.auth else None
     return ProxyManager(proxy.address.url, proxy_headers=login, **options)
+
+
+def create_tunnel_pool(open_tunnel: Callable[[], socket.socket]) -> PoolManager:
+    """Return a pool that gets its sockets from `open_tunnel`, whatever the address of a request."""
+
+    class TunnelConnection(HTTPConnection):
+        def connect(self) -> None:
+            self.sock = open_tunnel()
+            self.sock.settimeout(Timeout.resolve_default_timeout(self.timeout))
+
+    class TunnelPool(HTTPConnectionPool):
+        ConnectionCls = TunnelConnection
+
+    pool = PoolManager(retries=False, maxsize=KEPT_CONNECTIONS)
+    pool.pool_classes_by_scheme = {"http": TunnelPool}
+    return pool
 
 
 def translate_certificate_error(error: ssl.SSLCertVerificationError, url: str) -> Refusal:

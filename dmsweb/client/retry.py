@@ -9,9 +9,11 @@ from capabilities.rules.backoff import compute_backoff_s
 from capabilities.rules.refusal import Refusal
 from node.actors.rules.headers import IN_PROGRESS
 
+# A joined site does not answer. The agent says so in its place.
+SITE_OFFLINE = "site_offline"
 # Refusals after which the same request may succeed, and for how long it is repeated.
 TRANSIENT_CODES = frozenset(
-    {"connection_lost", "timed_out", "unreachable", "connection_refused", "request_timeout"}
+    {"connection_lost", "timed_out", "unreachable", "connection_refused", "request_timeout", SITE_OFFLINE}
 )
 RETRY_TIMEOUT_S = 60.0
 # A lost response says little about the site, so the first repeats follow quickly.

@@ -22,13 +22,13 @@ def build_websocket_refusal(client: Transport, error: Exception) -> Refusal:
         return build_proxy_refusal(client.proxy, client.url, error)
     if is_unconnected or isinstance(error, ssl.SSLCertVerificationError):
         return translate_connection_error(error, client.url)
-    hint = "a proxy before the site must allow WebSockets below /ws/"
-    return Refusal("connection_lost", f"the connection to {client.url} failed: {error}", hint=hint)
+    hint = "try again" if client.endpoint else "a proxy before the site must allow WebSockets below /ws/"
+    return Refusal("connection_lost", f"the connection to {client.name} failed: {error}", hint=hint)
 
 
 def build_websocket_arguments(client: Transport, path: str) -> tuple[str, dict[str, Any]]:
     """Return the address of a WebSocket of the client's site, and the options for `connect`."""
-    parts = urlsplit(client.url)
+    parts = urlsplit(client.base_url)
     scheme = "wss" if parts.scheme == "https" else "ws"
     headers = {"Authorization": f"Bearer {client.token}"}
     if client.local:
@@ -43,4 +43,5 @@ def build_websocket_arguments(client: Transport, path: str) -> tuple[str, dict[s
         "max_queue": 4,
         "open_timeout": CONNECT_TIMEOUT_S * 2,
         "proxy": client.proxy.address.url if client.proxy else None,
+        **({"sock": client.open_tunnel()} if client.endpoint else {}),
     }

@@ -5,6 +5,7 @@ It uses urllib3, because httpx would double the time that Python needs to load a
 
 import os
 import secrets
+import socket
 import ssl
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -31,6 +32,7 @@ from dmsweb.client.connections import (
     RequestBody,
     build_proxy_refusal,
     create_connection_pool,
+    create_tunnel_pool,
     encode_query,
     find_proxy,
     locate_authorities,
@@ -38,14 +40,17 @@ from dmsweb.client.connections import (
 )
 from dmsweb.client.errors import SiteRefusal
 from dmsweb.client.retry import GATEWAY_STATUSES, is_response_lost, repeat_keyed_request, retry_lost_response
-from dmsweb.client.saved_login import find_login
+from dmsweb.client.saved_login import AGENT_SCHEME, find_login
 from dmsweb.client.time_limit import send_within_limit
 from dmsweb.home import Home
 from dmsweb.launch.processes.members import list_site_urls
 from node.actors.rules.headers import ASK, CONFIRM_HEADER, IN_PROGRESS, KEY_HEADER, SUPPORT_HEADER
+from node.guests.rules import TUNNEL_HOST
+lazy from dmsweb.client.agent.control import open_tunnel
 
 CONNECT_TIMEOUT_S = 5.0
 READ_TIMEOUT_S = 60.0
+NO_TOKEN = "none"  # noqa: S105
 TOKEN_HINT = f"{DMS} people token NAME creates one; run it on that site's machine"
 
 
@@ -54,6 +59,7 @@ class Transport:
     """An HTTP client of one site, which threads and processes may share.
 
     `local` is true for the site of this home. `pin` is the fingerprint of the only certificate to accept.
+    With an `endpoint`, the agent carries the requests.
     """
 
     url: str
@@ -61,6 +67,7 @@ class Transport:
     local: bool
     home: Home
     pin: str = ""
+    endpoint: str = ""
     # By process id and address. A forked process that used an inherited connection would read another's response.
     # There is no lock, because a fork could copy it while another thread holds it.
     _pools: dict[tuple[int, str], PoolManager] = field(default_factory=dict, repr=False, compare=False)
@@ -69,7 +76,7 @@ class Transport:
 
     def __reduce__(self) -> tuple[type[Transport], tuple[object, ...]]:
         """Leave the connections out of a pickle or a copy."""
-        return type(self), (self.url, self.token, self.local, self.home, self.pin)
+        return type(self), (self.url, self.token, self.local, self.home, self.pin, self.endpoint)
 
     @classmethod
     def connect(cls, home: Home, url: str = "", token: str = "") -> Transport:
@@ -78,6 +85,11 @@ class Transport:
         `url` may end in a pin; otherwise that of the saved login applies, if it is for this address.
         Raises Refusal if there is no token or the home's site does not run.
         """
+        if url.startswith(AGENT_SCHEME):
+            if (joined := find_login(home, url)) is None:
+                hint = f"{DMS} machines join LINK joins a site"
+                raise Refusal("bad_url", f"this computer has not joined {url}", hint=hint)
+            return cls(joined.url, token or joined.token, False, home, endpoint=joined.endpoint)
         if url:
             if not token:
                 raise Refusal("no_token", f"{url} needs a token", hint="give --token TOKEN or set DMS_TOKEN")
@@ -111,6 +123,20 @@ class Transport:
         return cls(urls[0], token, True, home)
 
     @property
+    def name(self) -> str:
+        """The site as messages name it: by its address, or by the name under which this computer has joined it."""
+        return self.url.removeprefix(AGENT_SCHEME)
+
+    @property
+    def base_url(self) -> str:
+        """The address in requests."""
+        return f"http://{TUNNEL_HOST}" if self.endpoint else self.url
+
+    def open_tunnel(self) -> socket.socket:
+        """Return a socket for one request to a site with an `endpoint`. Raises Refusal."""
+        return open_tunnel(self.home, self.name, self.endpoint)
+
+    @property
     def trust(self) -> ssl.SSLContext | bool:
         """The trusted certificates; for the home's own site also its self-signed one."""
         if self.pin:
@@ -136,14 +162,18 @@ class Transport:
     @property
     def proxy(self) -> Proxy | None:
         """The proxy from the environment, which only applies to other sites."""
-        return None if self.local else find_proxy(self.url)
+        return None if self.local or self.endpoint else find_proxy(self.url)
 
     @property
     def http(self) -> PoolManager:
         """The HTTP connections of this process."""
         key = (os.getpid(), self.url)
         if key not in self._pools:
-            self._pools.setdefault(key, create_connection_pool(self.url, self.trust, self.proxy))
+            if self.endpoint:
+                pool = create_tunnel_pool(self.open_tunnel)
+            else:
+                pool = create_connection_pool(self.url, self.trust, self.proxy)
+            self._pools.setdefault(key, pool)
         return self._pools[key]
 
     def close(self) -> None:
@@ -224,6 +254,12 @@ class Transport:
     ) -> Any:
         """Post a body unchanged, by default JSON, and return the JSON of the answer, of any type. Raises Refusal."""
         return self._request_json("POST", path, None, RequestBody.from_bytes(body, content_type), timeout_s)
+
+    def post_bytes(self, path: str, body: bytes) -> bytes:
+        """Post JSON and return the response, both unchanged, as their signatures require. Raises Refusal."""
+        sent = RequestBody.from_bytes(body, "application/json")
+        with self._translate_errors():
+            return self._open("POST", path, None, _build_timeout(None, sent), sent).data
 
     def send(
         self,
@@ -345,7 +381,7 @@ class Transport:
             headers |= {"Content-Type": body.content_type, "Content-Length": str(body.size)}
         response = self.http.urlopen(
             method,
-            f"{self.url}/api/v1{path}{encode_query(params or {})}",
+            f"{self.base_url}/api/v1{path}{encode_query(params or {})}",
             body=body.content if body else None,
             headers=headers,
             timeout=timeout,
@@ -381,7 +417,7 @@ class Transport:
         try:
             yield
         except HTTPError as error:
-            refusal = translate_http_error(error, self.url, self.proxy)
+            refusal = translate_http_error(error, self.name, self.proxy)
             down = self.local and refusal.code in ("connection_refused", "unreachable", CERTIFICATE_UNTRUSTED)
             raise build_site_down_refusal(self.home) if down else refusal from None
 
@@ -414,7 +450,7 @@ def _validate_url_and_token(url: str, token: str) -> None:
 def build_site_down_refusal(home: Home) -> Refusal:
     """Return the refusal for a verb that needs a running site."""
     if CLIENT_ONLY:
-        hint = f"run {DMS} login URL, or set DMS_URL and DMS_TOKEN"
+        hint = f"run {DMS} machines join LINK with a friend's link, or {DMS} login URL"
         return Refusal("site_down", "you are not logged in to a site", hint=hint, status=503)
     return Refusal(
         "site_down",

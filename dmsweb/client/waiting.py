@@ -78,6 +78,8 @@ def retry_during_outage[State](
 def _describe_outage(session: SiteSession, refusal: Refusal) -> str:
     if refusal.code == "site_down":
         return f"waiting for your site, which is not running; {DMS} up starts it"
+    if session.client.endpoint:
+        return f"waiting for {session.client.name}, which is off, or which this computer cannot reach now"
     return f"waiting for the site {session.client.url}, which does not answer"
 
 

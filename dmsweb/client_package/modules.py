@@ -11,6 +11,7 @@ from typing import Final
 from capabilities.rules.product import ROOT
 from capabilities.rules.statements import list_statement_modules
 from dmsweb.cli.help.table import COMMANDS, NOUNS, SERVER_COMMANDS
+from dmsweb.client.agent.control import SERVER_MODULE
 
 PACKAGE_FOLDER: Final = Path(__file__).resolve().parents[1]
 INNER_PACKAGES: Final = ("capabilities", "node", "deployments", "workers")
@@ -23,6 +24,9 @@ DEPENDENCIES: Final = {
     "cronsim": "cronsim",
     "cryptography": "cryptography",
     "dotenv": "python-dotenv",
+    "filelock": "filelock",
+    "h11": "h11",
+    "iroh": "iroh",
     "nacl": "pynacl",
     "packaging": "packaging",
     "pathspec": "pathspec",
@@ -104,7 +108,7 @@ def list_entry_modules() -> list[str]:
     api = {f"dmsweb.client.{file.stem}" for file in (PACKAGE_FOLDER / "client").glob("[a-z]*.py")}
     # `show` finds these by their names, so no import leads to all of them.
     statements = list_statement_modules("deployments")
-    return sorted({"dmsweb.__main__", "dmsweb.cli.main", *commands, *api, *statements})
+    return sorted({"dmsweb.__main__", "dmsweb.cli.main", SERVER_MODULE, *commands, *api, *statements})
 
 
 def list_client_modules() -> list[str]:

@@ -14,9 +14,9 @@ from django.core.checks import CheckMessage
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.launch import p2p_packages
+from dmsweb.launch.check_result import run_checks
 from dmsweb.launch.control import COMMANDS
 from dmsweb.launch.doctor import containers, host
-from dmsweb.launch.doctor.check import run_checks
 from dmsweb.setup.completeness import find_static_files_problem, find_transient_setup_problem
 from node.peers.rules import hosting
 from node.peers.services.host import is_p2p_host_wanted

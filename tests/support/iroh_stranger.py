@@ -11,7 +11,7 @@ from contextlib import suppress
 
 from node.peers.rules.endpoint import ConnectionMode, EndpointAddress, EndpointSettings
 from workers.iroh.binding import Connection, Endpoint
-from workers.iroh.connections import READY
+from workers.iroh.streams import READY
 
 # Three times what the endpoint admits.
 CROWD_SIZE = 24

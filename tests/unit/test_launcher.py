@@ -12,7 +12,7 @@ from _pytest.assertion import rewrite
 
 from capabilities.rules.product import ROOT
 from devtools import wording
-from dmsweb.launch.doctor.check import CheckResult
+from dmsweb.launch.check_result import CheckResult
 from tests.launcher import engine, packages
 from tests.support import compiling
 

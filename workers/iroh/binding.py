@@ -159,10 +159,13 @@ class Endpoint:
         with _translate_errors():
             await self._endpoint.add_external_addr(address)
 
-    async def wait_for_relay(self, timeout_s: float) -> None:
-        """Return when the endpoint is connected to a relay, or when the time is up."""
+    async def wait_for_relay(self, timeout_s: float) -> bool:
+        """Return True as soon as the endpoint is connected to a relay; False without consent, or after the timeout."""
         with suppress(TimeoutError):
-            await asyncio.wait_for(self._endpoint.online(), timeout_s)
+            if self._settings.uses_relays:
+                await asyncio.wait_for(self._endpoint.online(), timeout_s)
+                return True
+        return False
 
     async def accept(self) -> Handshake:
         """Return the next incoming connection."""

@@ -24,9 +24,10 @@ from node.peers.rules.delivery import Unreachable
 from node.peers.rules.endpoint import EndpointAddress
 from node.wake import NETWORK_QUEUE
 from workers.iroh.addresses import PORT_FILE
-from workers.iroh.connections import NO_ANSWER, UnconfirmedRequestError, splice_stream
+from workers.iroh.connections import NO_ANSWER, UnconfirmedRequestError
 from workers.iroh.control import FIRST_BYTES_MAX, READ_STATUS, RELOAD, SOCKET, STATUS_ADAPTER
 from workers.iroh.runner import CLOSE_S, EndpointRunner
+from workers.iroh.streams import splice_stream
 from workers.p2p.control import HEAD_MAX_BYTES, TUNNEL, encode_control_message, serialize_failure
 from workers.p2p.rules import FrameError, read_prefixed_frame
 from workers.runtime.queues import list_consumed_queues

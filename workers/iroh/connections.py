@@ -8,7 +8,6 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
-from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -16,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 from capabilities.config.numbers import NUMBERS
 from node.peers.rules.endpoint import ConnectionStatus, EndpointAddress
 from workers.iroh.control import SENDER_HEADER, UNKNOWN_SENDER, WEB_SOCKETS, format_known_sender
+from workers.iroh.streams import PROVEN_S, READY, splice_stream
 
 if TYPE_CHECKING:
     from workers.iroh.binding import Connection, Endpoint, Handshake, Stream
@@ -26,19 +26,11 @@ logger = logging.getLogger(__name__)
 HANDSHAKE_PAUSE_S: Final = 0.02
 UNKNOWN_STREAM_PAUSE_S: Final = 0.1
 UNKNOWN_CHECK_S: Final = 0.1
-# The opener of a stream sends this byte, and gets it back once the stream has reached a web process. A request that is
-# never sent can safely be repeated, even if the connection had died unnoticed.
-READY: Final = b"\x01"
-# For so long after a sign of life, a request travels with that byte, which saves a round trip.
-PROVEN_S: Final = 5.0
 # A machine acknowledges data within one round trip, however busy its site is, and within two if a packet is lost.
 SILENT_ROUND_TRIPS: Final = 2.5
 SILENT_MARGIN_S: Final = 0.05
 NO_ANSWER: Final = "its machine does not answer"
-PIECE_BYTES: Final = 256 * 1024
 REQUEST_LINE_MAX_BYTES: Final = 4096
-# After one side has stopped reading, its last bytes get so long to arrive.
-LAST_BYTES_S: Final = 10.0
 
 
 class UnconfirmedRequestError(ConnectionError):
@@ -333,32 +325,3 @@ async def _connect_to_web_process(folder: Path) -> socket.socket:
         else:
             return web
     raise ConnectionError("no web process runs")
-
-
-async def splice_stream(stream: Stream, local: socket.socket) -> None:
-    """Copy in both directions until one side has nothing more to send."""
-    loop = asyncio.get_running_loop()
-    copies = [
-        asyncio.create_task(_copy(stream.read, partial(loop.sock_sendall, local))),
-        asyncio.create_task(_copy(partial(loop.sock_recv, local), stream.write)),
-    ]
-    try:
-        await asyncio.wait(copies, return_when=asyncio.FIRST_COMPLETED)
-    finally:
-        for copy in copies:
-            copy.cancel()
-        # The caller may only close the socket once the event loop has let go of it.
-        await asyncio.wait(copies)
-
-
-async def _copy(read: Callable[[int], Awaitable[bytes]], write: Callable[[bytes], Awaitable[None]]) -> None:
-    try:
-        while data := await read(PIECE_BYTES):
-            try:
-                await write(data)
-            except OSError:
-                # The receiver may have sent a refusal before it left. The other direction delivers that, and ends.
-                await asyncio.sleep(LAST_BYTES_S)
-                raise
-    except OSError as error:
-        logger.debug("a stream has ended: %r", error)

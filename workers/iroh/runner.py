@@ -146,7 +146,7 @@ class EndpointRunner:
                 self._state, self._problem = EndpointState.STARTING, ""
                 connections.set_known_sites(self._site_state.peers)
                 tasks.create_task(connections.accept_connections())
-                await self._wait_for_addresses(endpoint, settings)
+                await self._wait_for_addresses(endpoint)
                 self._state = EndpointState.UP
                 await self._watch_for_changes(connections)
         finally:
@@ -154,11 +154,11 @@ class EndpointRunner:
             with suppress(TimeoutError):
                 await asyncio.wait_for(endpoint.close(), CLOSE_S)
 
-    async def _wait_for_addresses(self, endpoint: Endpoint, settings: EndpointSettings) -> None:
+    async def _wait_for_addresses(self, endpoint: Endpoint) -> None:
         """Give the relay and the router time to answer, so that an invitation has every address."""
         # The library does not report whether a router has refused to forward a port, or is only slow.
         router = asyncio.sleep(NUMBERS.iroh_router_wait_s)
-        relay = endpoint.wait_for_relay(NUMBERS.iroh_relay_wait_s if settings.uses_relays else 0)
+        relay = endpoint.wait_for_relay(NUMBERS.iroh_relay_wait_s)
         await asyncio.gather(router, relay)
 
     async def _watch_for_changes(self, connections: ConnectionManager) -> None:

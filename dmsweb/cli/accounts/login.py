@@ -18,10 +18,9 @@ from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.client.connections import CERTIFICATE_CHANGED, CERTIFICATE_UNTRUSTED, translate_certificate_error
 from dmsweb.client.errors import SiteRefusal
 from dmsweb.client.saved_login import SavedLogin
-from dmsweb.client.transport import Transport
+from dmsweb.client.transport import NO_TOKEN, Transport
 
 POLL_S = 1.0
-NO_TOKEN = "none"  # noqa: S105
 IMPOSSIBLE_PIN = "0" * 64
 KEY_LENGTH = 15  # the first characters of an API token name it
 

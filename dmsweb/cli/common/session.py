@@ -26,7 +26,7 @@ from dmsweb.cli.common.impact import run_confirmed
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.common.server_only import require_server
 from dmsweb.cli.help.table import spell_command
-from dmsweb.client.saved_login import apply_saved_login
+from dmsweb.client.saved_login import SavedLogin, apply_saved_login
 from dmsweb.client.session import SiteSession
 from dmsweb.home import Home
 from node.actors.rules.headers import FIELD
@@ -77,6 +77,11 @@ class Session(SiteSession):
     def is_connected(self) -> bool:
         """Whether the command has opened its connection to the site."""
         return self._client is not None
+
+    @property
+    def is_laptop(self) -> bool:
+        """Whether this computer has no site: none is named, logged in to, or set up in the home."""
+        return not (self.url or self.home.has_site or SavedLogin.load(self.home))
 
     def _invoke(self, path: str, payload: Mapping[str, object], timeout_s: float | None) -> object:
         def attempt(ask_first: bool) -> tuple[object, list[str]]:
@@ -240,11 +245,18 @@ def apply_global_options(session: Session, options: Mapping[str, Any]) -> None:
 
 
 def cli_command(
-    name: str, *, help: str, group: click.Group | None = None, local_only: bool = False, **settings: Any
+    name: str,
+    *,
+    help: str,
+    group: click.Group | None = None,
+    local_only: bool = False,
+    chooses_site: bool = False,
+    **settings: Any,
 ) -> Callable[[Callable[..., Any]], click.Command]:
     """Turn a function whose first argument is the Session into a command, in `group` if one is given.
 
     With `local_only`, the verb works on this machine's site even if DMS_URL names another, and refuses `--url`.
+    With `chooses_site`, it works without a site, and calls `use_saved_login` itself if it needs one.
     `settings` go to click; `cls` chooses the class of the command.
     """
     command_class: type[click.Command] = settings.pop("cls", DmsCommand)
@@ -258,7 +270,7 @@ def cli_command(
             session.yes |= bool(values.get("yes"))
             if local_only:
                 session.use_local_site(f"{DMS} {spelling}")
-            elif not session.url or not session.token:
+            elif not (chooses_site or (session.url and session.token)):
                 use_saved_login(session)
             return function(session, **values)
 

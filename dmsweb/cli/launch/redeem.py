@@ -1,6 +1,5 @@
 """Redeems the invitation of a worker node: exchanges a link for the addresses of the site's database and broker."""
 
-import json
 import time
 from collections.abc import Callable
 from typing import Any
@@ -11,12 +10,10 @@ from dmsweb.home import Home
 from dmsweb.launch import pins
 from dmsweb.launch.hosts.kit import unpack_host_kit
 from dmsweb.launch.site_addresses import SharedAddresses
-from node.actors.rules.envelope import Envelope, compose_envelope
-from node.actors.rules.handle import Handle
-from node.actors.rules.inboxes import REPLY_TO, parse_signed_reply
 from node.peers.rules.addresses import append_certificate_pin
-from node.peers.rules.delivery import RefusedThere, Unreachable
+from node.peers.rules.delivery import Unreachable
 from node.peers.rules.invitations import WORKER_REDEEM_CAPABILITY, InvitationLink
+from node.peers.rules.link_requests import compose_link_request, read_link_response
 from node.peers.rules.multiaddr import is_multiaddr
 from node.workers import rules
 from workers.transport.https import HttpsTransport
@@ -55,16 +52,7 @@ def redeem_worker_invitation(text: str, progress: Callable[[str], object], home:
 
 
 def _request_sealed_addresses(link: InvitationLink, public: str) -> dict[str, Any]:
-    nonce = time.time_ns()
-    request = compose_envelope(
-        to=Handle.from_did(link.did),
-        behavior=WORKER_REDEEM_CAPABILITY,
-        sender=Handle.from_key(link.key.public),
-        payload={"Key": public},
-        nonce=nonce,
-        now_ns=nonce,
-        reply_to=f"{REPLY_TO}{nonce}",
-    ).sign(link.key)
+    request = compose_link_request(link, WORKER_REDEEM_CAPABILITY, {"Key": public})
     transport, failures = HttpsTransport(), []
     # This machine has no libp2p host yet, so addresses of libp2p are no use.
     for address in (candidate for candidate in link.addresses if not is_multiaddr(candidate)):
@@ -76,14 +64,5 @@ def _request_sealed_addresses(link: InvitationLink, public: str) -> dict[str, An
             if not error.again:
                 break
             continue
-        return _verify_reply(data, request, link)
+        return read_link_response(link, request, data)
     raise Unreachable("answer", "; ".join(failures))
-
-
-def _verify_reply(data: bytes, request: Envelope, link: InvitationLink) -> dict[str, Any]:
-    reply, payload = parse_signed_reply(data)
-    if reply.sender.public_key != request.to.public_key or reply.behavior != request.reply_to:
-        raise Unreachable("http", f"another site than {link.did} answers at this address")
-    if not isinstance(payload, dict) or str(payload.get("type", "")).startswith("urn:dms:problem:"):
-        raise RefusedThere(payload if isinstance(payload, dict) else json.loads("{}"), link.name, signed=True)
-    return payload

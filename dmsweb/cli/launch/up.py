@@ -19,8 +19,8 @@ from dmsweb.home import Home
 from dmsweb.launch import control, listen_settings
 from dmsweb.launch.assets import update_static_assets
 from dmsweb.launch.bytecode import ensure_bytecode
+from dmsweb.launch.check_result import CheckResult
 from dmsweb.launch.doctor import run_machine_checks
-from dmsweb.launch.doctor.check import CheckResult
 from dmsweb.launch.environment import SetupError
 
 COLOURS = {"running": "green", "starting": "blue", "restarting": "yellow", "stopped": "dim"}

@@ -1,12 +1,10 @@
-"""`peers`, `invite` and `join`: other sites, and how two sites come to trust each other."""
+"""`peers` and `invite`: other sites, and the links with which they join this one."""
 
-import sys
 from collections.abc import Iterable
 
 import click
 
 from capabilities.rules.product import DMS
-from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.behavior_commands import Cells, call_and_print, call_and_print_table
 from dmsweb.cli.common.impact import is_at_terminal, print_remaining_access
 from dmsweb.cli.common.output import EXIT_FAILED, Output, build_table
@@ -284,16 +282,17 @@ def _print_invitation(out: Output, response: answers.PeersInviteResponse) -> Non
         f"\nThe link works for one site until {response['ExpiresAt'][:16]}; whoever has it can join. At that site, run:"
     )
     out.log(f"  {DMS} machines join LINK")
-    _print_mutual_grants(out, "the other site", "this site", response)
+    print_mutual_grants(out, "the other site", "this site", response)
     if response.get("Members"):
         out.log(f"the pool's other members: {', '.join(response['Members'])}")
     for text in response.get("Warnings", ()):
         out.log(f"note: {text}")
 
 
-def _print_mutual_grants(
+def print_mutual_grants(
     out: Output, they: str, we: str, response: answers.PeersInviteResponse | answers.PreviewResponse
 ) -> None:
+    """Print what each of two sites may do at the other."""
     _print_grants(out, f"what {they} may do here:", response["They"])
     _print_grants(out, f"what {we} may do there:", response["We"])
     out.log(f"valid until {response['Until'][:16]}; neither site becomes an administrator of the other")
@@ -305,38 +304,3 @@ def _print_grants(out: Output, title: str, grants: Iterable[answers.Given]) -> N
     out.log(title)
     for grant in grants:
         out.log(f"  - {grant['words']} ({grant['path']})")
-
-
-@cli_command("join", help="Join the site that created a link.")
-@click.argument("link")
-@click.option("--yes", is_flag=True, help="Accept what each site may do, without asking for confirmation.")
-@connect_option
-def join(session: Session, link: str, yes: bool, connect_mode: str | None) -> None:
-    """Show what each site may do at the other, and join if the user agrees."""
-    preview = session.call("/dms/node/peers/join/preview", {"Link": link})
-    if not session.json or not yes:
-        place = f" at {', '.join(preview['Addresses'])}" if preview["Addresses"] else ""
-        session.output.log(f"{preview['Name']} ({preview['DID']}){place} invites this site.")
-        _print_mutual_grants(session.output, preview["Name"] or "the other site", "this site", preview)
-    needs_connection = preview["HasEndpoint"] or preview.get("Shared", False)
-    if not yes and not (sys.stdin.isatty() and click.confirm("Join?", err=True)):
-        options = ["--yes", *(list_consent_options(session, connect_mode) if needs_connection else [])]
-        raise Refusal(
-            "consent_needed",
-            "joining needs your consent; nothing has been changed",
-            hint=f"{DMS} machines join LINK {' '.join(options)} agrees",
-            **preview,
-        )
-    settle_consent(session, connect_mode, is_needed=needs_connection)
-    response = session.call("/dms/node/peers/join", {"Link": link})
-    session.show(response, lambda out: _print_join_result(out, response))
-    if response.get("NeedsOnboarding"):
-        propose_onboarding(session)
-
-
-def _print_join_result(out: Output, response: answers.JoinResponse) -> None:
-    out.print_line(f"joined {response['Name']} ({response['DID']})")
-    if response.get("Clock"):
-        out.log(f"{response['Clock']}: set the clocks")
-    for text in response.get("Warnings", ()):
-        out.log(f"warning: {text}")

@@ -5,8 +5,8 @@ network beyond this machine.
 """
 
 from dmsweb.home import Home
+from dmsweb.launch.check_result import CheckResult, Diagnostic, run_checks
 from dmsweb.launch.doctor import containers, gpu, host, identity, machines, network, sandbox, upgrade
-from dmsweb.launch.doctor.check import CheckResult, Diagnostic, run_checks
 
 
 def run_machine_checks(home: Home) -> list[CheckResult]:

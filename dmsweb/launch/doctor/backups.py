@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from capabilities.rules.product import DMS
-from dmsweb.launch.doctor.check import CheckResult
+from dmsweb.launch.check_result import CheckResult
 
 NAME = "backups"
 COST = "if this machine is lost, its people, secrets and volumes may be lost with it"

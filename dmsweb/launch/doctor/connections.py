@@ -2,7 +2,7 @@
 
 from capabilities.rules.product import DMS
 from dmsweb.client import answers
-from dmsweb.launch.doctor.check import CheckResult
+from dmsweb.launch.check_result import CheckResult
 
 NAME = "connection"
 TRANSPORT_LABELS = {"https": "HTTPS", "libp2p": "libp2p", "iroh": "iroh"}

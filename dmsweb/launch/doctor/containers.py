@@ -12,7 +12,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from capabilities.rules.full_disk import find_least_free_folder
-from dmsweb.launch.doctor.check import CheckResult
+from dmsweb.launch.check_result import CheckResult
 from node.machines.rules.engines import DOCKER_SOCKET, EngineTraits, list_other_sockets
 lazy from workers.docker.engine import Engine
 

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
-from dmsweb.launch.doctor.check import CheckResult
+from dmsweb.launch.check_result import CheckResult
 from node.firewall.rules.standing import ACCEPT, COVER, State
 
 NAME = "firewall"

@@ -3,7 +3,7 @@
 import os
 import shutil
 
-from dmsweb.launch.doctor.check import CheckResult
+from dmsweb.launch.check_result import CheckResult
 from dmsweb.launch.doctor.containers import query_engine, resolve_engine_socket
 from node.machines.rules.engines import EngineTraits
 from node.machines.rules.gpus import AMD, NVIDIA, NVIDIA_HOOK, get_gpu_root

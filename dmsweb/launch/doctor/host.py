@@ -16,7 +16,7 @@ from capabilities.rules.product import DMS
 from dmsweb.env import env_text
 from dmsweb.home import Home
 from dmsweb.launch.broker import locate_broker_program
-from dmsweb.launch.doctor.check import TIMEOUT_S, CheckResult
+from dmsweb.launch.check_result import TIMEOUT_S, CheckResult
 from dmsweb.launch.doctor.containers import find_engine_data_folder
 from dmsweb.launch.listen import LOOPBACK, open_listener
 from dmsweb.launch.listen_settings import ListenOptions, choose_usable_settings, describe_lost_address

@@ -11,7 +11,7 @@ from dmsweb.accounts.rules.discovery import (
     build_discovery_url,
     validate_discovery_document,
 )
-from dmsweb.launch.doctor.check import TIMEOUT_S, CheckResult
+from dmsweb.launch.check_result import TIMEOUT_S, CheckResult
 
 NAME = "oidc"
 COST = "nobody can log in through it; passwords, passkeys and login links work"

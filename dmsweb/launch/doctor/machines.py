@@ -1,6 +1,6 @@
 """Check for the `vm` executor: whether this machine has what starts virtual machines."""
 
-from dmsweb.launch.doctor.check import CheckResult
+from dmsweb.launch.check_result import CheckResult
 lazy from workers.docker.engine import is_engine_missing
 lazy from workers.executors.vm.firmware import find_uefi_firmware
 lazy from workers.executors.vm.image import describe_missing_vm_support, read_qemu_version

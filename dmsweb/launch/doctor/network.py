@@ -7,7 +7,7 @@ from pathlib import Path
 from capabilities.rules.product import ROOT
 from dmsweb.home import Home
 from dmsweb.launch import p2p_packages
-from dmsweb.launch.doctor.check import CheckResult
+from dmsweb.launch.check_result import CheckResult
 from node.peers.rules import hosting
 
 NAME = "network_programs"

@@ -5,7 +5,7 @@ import shutil
 import tempfile
 from pathlib import Path
 
-from dmsweb.launch.doctor.check import CheckResult, find_command_error
+from dmsweb.launch.check_result import CheckResult, find_command_error
 lazy from workers.executors.process import namespaces
 lazy from workers.executors.process.executor import ProcessExecutor
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from capabilities.rules.text import decode_text_file
 from dmsweb.home import Home
-from dmsweb.launch.doctor.check import CheckResult
+from dmsweb.launch.check_result import CheckResult
 from dmsweb.launch.doctor.containers import read_traits
 
 ROOT = Path("/")

@@ -2,7 +2,7 @@
 
 from capabilities.rules.product import DMS
 from dmsweb.home import Home
-from dmsweb.launch.doctor.check import CheckResult, find_command_error
+from dmsweb.launch.check_result import CheckResult, find_command_error
 from dmsweb.launch.service.unit import read_systemd_version
 from workers.probes.power import INHIBIT_SLEEP
 

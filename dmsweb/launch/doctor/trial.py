@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from dmsweb.home import Home
-from dmsweb.launch.doctor.check import CheckResult
+from dmsweb.launch.check_result import CheckResult
 from node.machines.rules.gpu_state import GpuState, GpuStatus, find_gpu_states
 from node.machines.rules.gpus import NVIDIA, Gpu
 from node.pages.rules.states import get_state_label

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from capabilities.rules.product import CHANGELOG
 from dmsweb.home import Home
-from dmsweb.launch.doctor.check import CheckResult
+from dmsweb.launch.check_result import CheckResult
 from dmsweb.launch.processes import table
 
 NAME = "upgrade"

@@ -48,6 +48,21 @@ def parse_signed_reply(data: bytes) -> tuple[Envelope, Any]:
         raise Unreachable("http", f"the answer is not a signed reply: {error.detail}") from None
 
 
+def extract_verified_reply(data: bytes, request: Envelope) -> Any:
+    """Return the content of the reply in `data`, after checking that it is from the receiver of `request`."""
+    reply, payload = parse_signed_reply(data)
+    if (
+        reply.sender.public_key != request.to.public_key
+        or reply.to != request.sender
+        or reply.behavior != request.reply_to
+    ):
+        raise Unreachable(
+            "http",
+            f"the answer is from {reply.sender} to {reply.to}: somebody else answers at this address",
+        )
+    return payload
+
+
 @dataclass(frozen=True, slots=True)
 class PendingReply:
     """A reply that an actor waits for: from which sender, and until when."""

@@ -11,6 +11,8 @@ ROUTER_NOTE: Final = (
     "With the first two choices, the site may ask your router to forward one UDP port. "
     "Your dashboard is not exposed."
 )
+COMPUTER_QUESTION: Final = "How may this computer connect to sites in other homes?"
+COMPUTER_NOTE: Final = "With the first two choices, it may ask your router to forward one UDP port."
 MODE_TITLES: Final = {"anywhere": "From anywhere", "direct": "Directly only", "off": "Off"}
 
 

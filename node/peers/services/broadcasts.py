@@ -17,6 +17,7 @@ from capabilities.selectors import get_site_context
 from node.actors.actor import get_local_actor
 from node.actors.rules.envelope import Envelope, EnvelopeError, Payload
 from node.actors.rules.handle import EMPTY, Handle
+from node.actors.rules.inboxes import extract_verified_reply
 from node.models import Peer
 from node.outside import OUTSIDE
 from node.p2p.admission import REVOCATION, TOPICS
@@ -27,7 +28,6 @@ from node.peers.services.sending import (
     Destination,
     build_no_response_error,
     build_peer_destination,
-    extract_verified_reply,
     recording_failure,
     require_not_refused,
     run_concurrently,

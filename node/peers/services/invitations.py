@@ -9,7 +9,7 @@ import logging
 import time
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -33,9 +33,6 @@ from capabilities.selectors import CONTEXT, get_site_identity, select_token_by_k
 from capabilities.token.rules.tokens import Token, TokenList, covered, verify_token
 from node.actors.actor import get_local_actor
 from node.actors.registry import Call
-from node.actors.rules.envelope import compose_envelope
-from node.actors.rules.handle import Handle
-from node.actors.rules.inboxes import REPLY_TO
 from node.gossip.messages import GOSSIP_TASK
 from node.machines.services.hardware import record_node_event
 from node.models import Invitation, Peer
@@ -45,6 +42,7 @@ from node.peers.rules.addresses import AddressRecord
 from node.peers.rules.delivery import RefusedThere, Unreachable
 from node.peers.rules.endpoint import is_loopback_address, order_with_endpoint
 from node.peers.rules.invitations import BASE_CAPABILITIES, POOL, TOPICS, InvitationLink
+from node.peers.rules.link_requests import compose_link_request, read_link_response
 from node.peers.rules.membership import Membership
 from node.peers.rules.reachability import explain_join_failure
 from node.peers.selectors.agreements import find_pool_to_extend
@@ -67,7 +65,6 @@ from node.peers.services.peers import (
 )
 from node.peers.services.sending import (
     Destination,
-    extract_verified_reply,
     require_supported_release,
     send_with_retries,
 )
@@ -425,23 +422,10 @@ def _send_accept_request(
     addresses = select_usable_addresses(
         addresses
     )  # first, because the request may expire while libp2p starts
-    nonce = time.time_ns()
-    request = compose_envelope(
-        to=Handle.from_did(link.did),
-        behavior=ACCEPT,
-        # Over libp2p the answer goes to the host that the message names as its sender.
-        sender=replace(Handle.from_key(link.key.public), host=get_local_actor().handle.host),
-        payload=payload,
-        nonce=nonce,
-        now_ns=nonce,
-        reply_to=f"{REPLY_TO}{nonce}",
-    ).sign(link.key)
+    request = compose_link_request(link, ACCEPT, payload, reply_host=get_local_actor().handle.host)
     to = Destination(request.to, addresses, pin=link.tls)
     data, address, _ = send_with_retries(to, request.to_json(), "invoke", ACCEPT_TIMEOUT_S)
-    response = extract_verified_reply(data, request)
-    if not isinstance(response, dict) or str(response.get("type", "")).startswith("urn:dms:problem:"):
-        raise RefusedThere(response, link.name or link.did, signed=True)
-    return response, address
+    return read_link_response(link, request, data), address
 
 
 def _ensure_delegation(did: str, paths: Iterable[str], until: datetime) -> tuple[Token, bool]:

@@ -30,7 +30,7 @@ from node.actors.actor import get_local_actor
 from node.actors.registry import REGISTRY
 from node.actors.rules.envelope import Envelope, Payload
 from node.actors.rules.handle import Handle, HandleError
-from node.actors.rules.inboxes import parse_signed_reply
+from node.actors.rules.inboxes import extract_verified_reply
 from node.logger.rules.spans import TRACES, add_span_event, carried
 from node.models import Peer
 from node.outside import get_transport
@@ -389,21 +389,6 @@ def recording_failure(to: Destination) -> Iterator[None]:
             record_agreement_state(to.peer, has_ended=True)
         _raise_for_clock_skew(refused, to)
         raise
-
-
-def extract_verified_reply(data: bytes, request: Envelope) -> Any:
-    """Return the content of the reply in `data`, after checking that it is from the receiver of `request`."""
-    reply, payload = parse_signed_reply(data)
-    if (
-        reply.sender.public_key != request.to.public_key
-        or reply.to != request.sender
-        or reply.behavior != request.reply_to
-    ):
-        raise Unreachable(
-            "http",
-            f"the answer is from {reply.sender} to {reply.to}: somebody else answers at this address",
-        )
-    return payload
 
 
 def send_with_retries(

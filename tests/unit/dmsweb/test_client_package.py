@@ -27,6 +27,7 @@ MAY_IMPORT_SERVER_LAZILY = {
     "deployments.worker_interfaces",
     "dmsweb.cli.accounts.user",
     "dmsweb.cli.common.impact",
+    "dmsweb.cli.doctor",
     "dmsweb.cli.backups.archive",
     "dmsweb.cli.backups.repository",
     "dmsweb.cli.permissions.audit",

@@ -12,8 +12,8 @@ from typing import ClassVar
 import pytest
 
 from dmsweb.home import Home
+from dmsweb.launch.check_result import find_command_error
 from dmsweb.launch.doctor import containers, gpu, host, identity, network, run_machine_checks, sandbox, setups
-from dmsweb.launch.doctor.check import find_command_error
 from dmsweb.launch.processes import table
 from dmsweb.launch.report import StartupError
 from tests.support.identity_provider import run_identity_provider
@@ -363,7 +363,7 @@ def test_gpu_check_passes_without_the_nvidia_toolkit(monkeypatch: pytest.MonkeyP
 
 def test_hanging_or_missing_command_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr("dmsweb.launch.doctor.check.TIMEOUT_S", 0.05)
+        patch.setattr("dmsweb.launch.check_result.TIMEOUT_S", 0.05)
         assert find_command_error(["sleep", "5"]) == "sleep does not answer"
     assert find_command_error(["no-such-program"]) == "no-such-program: No such file or directory"
     assert find_command_error(["true"]) is None

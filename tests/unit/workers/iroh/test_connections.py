@@ -9,7 +9,8 @@ from unittest.mock import AsyncMock
 import pytest
 
 from node.peers.rules.endpoint import ConnectionStatus, EndpointAddress
-from workers.iroh.connections import READY, SILENT_MARGIN_S, ConnectionManager, UnconfirmedRequestError
+from workers.iroh.connections import SILENT_MARGIN_S, ConnectionManager, UnconfirmedRequestError
+from workers.iroh.streams import READY
 
 pytestmark = pytest.mark.ci
 ADDRESS = EndpointAddress("b" * 64)
