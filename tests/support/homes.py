@@ -299,7 +299,7 @@ def open_terminal(computer: Computer, folder: Path, *arguments: str) -> Iterator
 @contextmanager
 def pool_homes(lender_count: int, settings: Mapping[str, str]) -> Iterator[Homes]:
     """Yield a laptop and its lenders. All their sites get the `settings`."""
-    with _start_computers(settings, "--nodes", str(lender_count + 1)) as homes:
+    with start_computers(settings, "--nodes", str(lender_count + 1)) as homes:
         homes.laptop.site.cli("machines", "offboard", "--yes")
         yield homes
 
@@ -307,7 +307,7 @@ def pool_homes(lender_count: int, settings: Mapping[str, str]) -> Iterator[Homes
 @contextmanager
 def pool_homes_behind_routers(kinds: str, settings: Mapping[str, str], *options: str) -> Iterator[Homes]:
     """Yield a laptop and its lenders in these kinds of homes, pooled with the README's commands."""
-    with _start_computers(settings, "--homes", kinds, *options) as homes:
+    with start_computers(settings, "--homes", kinds, *options) as homes:
         for lender in homes.lenders:
             lender.site.cli("machines", "onboard")
             pool_sites(lender.site, homes.laptop.site)
@@ -315,7 +315,8 @@ def pool_homes_behind_routers(kinds: str, settings: Mapping[str, str], *options:
 
 
 @contextmanager
-def _start_computers(settings: Mapping[str, str], *options: str) -> Iterator[Homes]:
+def start_computers(settings: Mapping[str, str], *options: str) -> Iterator[Homes]:
+    """Yield the machines of a test-bed with these options, as `testbed up` leaves them."""
     with patch.dict(os.environ, settings), create_testbed(*options) as bed, ExitStack() as stack:
         laptop, *lenders = (
             Computer(bed, site, stack.enter_context(closing(docker.DockerClient(site.docker))))

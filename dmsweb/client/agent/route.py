@@ -8,7 +8,6 @@ import asyncio
 import json
 import socket
 import time
-from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
@@ -34,20 +33,14 @@ DRAIN_S: Final = 1.0
 
 
 class SiteRoute:
-    """Carries requests to the site at `address`. `clock` must go on during a suspend, unlike `time.monotonic`."""
+    """Carries requests to the site at `address`."""
 
-    def __init__(
-        self,
-        home: Home,
-        endpoint: Endpoint,
-        name: str,
-        address: EndpointAddress,
-        clock: Callable[[], float] = time.time,
-    ) -> None:
-        self._home, self._endpoint, self._clock = home, endpoint, clock
+    def __init__(self, home: Home, endpoint: Endpoint, name: str, address: EndpointAddress) -> None:
+        self._home, self._endpoint = home, endpoint
         self._name, self._address = name, address
         self._connection: Connection | None = None
         self._connecting: asyncio.Task[Connection | None] | None = None
+        # By the wall clock, which goes on during a suspend.
         self._proven_at = 0.0
         self._received_bytes = 0
 
@@ -65,7 +58,7 @@ class SiteRoute:
             await stream.write(READY + first_bytes)
             reply = await self._wait_for_reply(stream, deadline)
             if reply == READY:
-                self._proven_at = self._clock()
+                self._proven_at = time.time()
                 await splice_stream(stream, local)
             elif reply is not None:
                 detail = f"{self._name} is on, but its site is starting or stopping"
@@ -78,7 +71,7 @@ class SiteRoute:
 
     async def read_status(self) -> ConnectionStatus | None:
         """Connect if need be, and return the path to the site; None if it does not answer."""
-        connection = await self._connect(asyncio.get_running_loop().time() + NUMBERS.iroh_dial_s)
+        connection = await self._connect(asyncio.get_running_loop().time() + 2 * OFFLINE_AFTER_S)
         return connection.read_status() if connection else None
 
     def record_traffic(self) -> None:
@@ -103,7 +96,7 @@ class SiteRoute:
 
     async def _connect(self, deadline: float) -> Connection | None:
         """Return a connection that has just shown a sign of life. After the deadline, the search goes on unawaited."""
-        if self._connection and self._connection.is_open and 0 <= self._clock() - self._proven_at < PROVEN_S:
+        if self._connection and self._connection.is_open and 0 <= time.time() - self._proven_at < PROVEN_S:
             return self._connection
         while (left_s := deadline - asyncio.get_running_loop().time()) > 0:
             if self._connecting is None or self._connecting.done():
@@ -133,7 +126,7 @@ class SiteRoute:
             if other and connection:
                 other.close()
         if connection:
-            self._connection, self._proven_at = connection, self._clock()
+            self._connection, self._proven_at = connection, time.time()
             self.record_traffic()
         return connection
 

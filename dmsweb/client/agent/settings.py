@@ -48,7 +48,7 @@ def save_connection_settings(home: Home, settings: EndpointSettings) -> None:
 
 def record_site_seen(home: Home, endpoint_key: str) -> None:
     """Record that the site with this key has just answered."""
-    home.path(FOLDER, f"{endpoint_key}.seen").touch()
+    home.path(FOLDER, f"{endpoint_key}.seen").touch(PRIVATE)
 
 
 def find_last_seen(home: Home, endpoint_key: str) -> datetime | None:

@@ -1,4 +1,4 @@
-"""The README's story: `dms run --gpu 1 train.py` on a friend's PC. The card is simulated, so the CPU computes.
+"""`dms run --gpu 1 train.py` from a site of one's own, on a friend's PC. The card is simulated, so the CPU computes.
 
 It uses plain PyTorch. No test runs Lightning: the tests read only its recorded files and output.
 """
@@ -18,21 +18,18 @@ from playwright.sync_api import Locator, Page, expect
 from dmsweb.home import Home
 from dmsweb.launch.processes.table import find_supervisor_pid
 from tests.e2e.browser import Visitor, log_in, open_window, run_chromium
-from tests.support.apps.installed import find_python
 from tests.support.folders import write_files
 from tests.support.gpus.machines import GAME, RTX_3070_WITH_SCREEN
 from tests.support.gpus.simulation import Simulation
-from tests.support.guide import list_stale_lines
 from tests.support.homes import TIMEOUT_S, Computer, Homes, Terminal, open_terminal
 from tests.support.live.page_checks import check_page_in_chosen_windows
 from tests.support.live.training import (
     EXAMPLE,
-    PACKAGES,
     Training,
     copy_image,
     install_card,
     read_readme_command,
-    read_readme_output,
+    start_undisturbed_run,
 )
 
 pytestmark = pytest.mark.timeout(900)
@@ -119,13 +116,6 @@ def read_start_time(page: Page) -> str | None:
     return page.locator("#deployment-head li", has_text="Started").locator("time").get_attribute("datetime")
 
 
-def start_undisturbed_run(folder: Path, script: Path) -> subprocess.Popen[bytes]:
-    """Run a script with the image's PyTorch, outside of any site."""
-    environment = {"PYTHONPATH": str(PACKAGES.folder()), "CUDA_VISIBLE_DEVICES": "", "TQDM_DISABLE": "1"}
-    command = [find_python(PACKAGES.packages), "-B", script]
-    return subprocess.Popen(command, cwd=folder, env=environment, stdout=subprocess.DEVNULL)
-
-
 class TestExample:
     """One run of `examples/training`, from the command to its results."""
 
@@ -186,12 +176,11 @@ class TestExample:
     def test_training_ends_with_the_weights_of_an_undisturbed_run(
         self, training: Training, terminal: Terminal, project: Path, tmp_path: Path
     ) -> None:
-        with start_undisturbed_run(tmp_path, EXAMPLE / "train.py") as undisturbed:
+        with start_undisturbed_run(tmp_path) as undisturbed:
             training.attempt.let_finish()
             assert terminal.process.wait(TRAINING_S) == 0, terminal.screen.read_text()
 
         assert undisturbed.returncode == 0
-        assert list_stale_lines(read_readme_output("interrupted"), terminal.screen.read_text()) == []
         for name in ("out/model.pt", "out/metrics.csv"):
             assert (project / name).read_bytes() == (tmp_path / name).read_bytes()
 

@@ -2,13 +2,14 @@
 
 import re
 import shlex
+import subprocess
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 from tests.support.apps.image import Image
-from tests.support.apps.installed import TORCH, PyPI, Wheels
+from tests.support.apps.installed import TORCH, PyPI, Wheels, find_python
 from tests.support.apps.science import UNUSED_OF_TORCH
 from tests.support.engine import connect_to_engine
 from tests.support.gpus.machines import RTX_3070_WITH_SCREEN, Machine
@@ -60,6 +61,13 @@ def copy_image(lender: Computer, image: Image = SLOW_PYTHON) -> None:
         (loaded,) = lender.engine.images.load(engine.images.get(image.build()).save())
     loaded.tag(image.official)
     lender.site.cli("machines", "allow", "images", image.official)
+
+
+def start_undisturbed_run(folder: Path) -> subprocess.Popen[bytes]:
+    """Run the example with the image's PyTorch, outside of any site."""
+    environment = {"PYTHONPATH": str(PACKAGES.folder()), "CUDA_VISIBLE_DEVICES": "", "TQDM_DISABLE": "1"}
+    command = [find_python(PACKAGES.packages), "-B", EXAMPLE / "train.py"]
+    return subprocess.Popen(command, cwd=folder, env=environment, stdout=subprocess.DEVNULL)
 
 
 def list_card_statuses(lender: Computer) -> list[str]:
