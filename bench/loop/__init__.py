@@ -8,6 +8,7 @@
     loop-own-results  twenty earlier runs of 100 MB each       the first run in a folder
     loop-first        PyTorch and transformers, empty cache    Ray Jobs with its defaults (pip), and with uv
     loop-home         500 files, another home                  the same three commands over ssh, on that line
+    loop-laptop       the same from a laptop without a site    the same; also `ps`, and the client at rest
     loop-home-files   5,000 files                              500 files
     loop-home-data    500 files and 2 GB                       500 files
     loop-home-results twenty earlier runs, on a fast line      the first run in a folder
@@ -44,6 +45,7 @@ from pathlib import Path
 import pytest
 
 from bench.homes import HomeSite, slow_down_lines, start_homes
+from bench.loop.laptop import JoinedLaptop
 from bench.loop.packages import offer_machine, serve_index
 from bench.loop.project import Project, Timing
 from bench.loop.ray_jobs import start_ray
@@ -71,7 +73,14 @@ EARLIER_RUNS, CHECKPOINT_BYTES, FEW_MODULES = 20, 100_000_000, 3
 # The number of modules, and the MiB of data.
 SIZES = {"small": (500, 0), "files": (5000, 0), "data": (500, DATA_MIB)}
 OWN_FIGURES = ("loop-own", "loop-ray", "loop-own-files", "loop-own-data", "loop-own-results", "loop-first")
-HOME_FIGURES = ("loop-home", "loop-home-files", "loop-home-data", "loop-home-results", "loop-offline")
+HOME_FIGURES = (
+    "loop-home",
+    "loop-laptop",
+    "loop-home-files",
+    "loop-home-data",
+    "loop-home-results",
+    "loop-offline",
+)
 
 
 class LoopBench:
@@ -117,7 +126,10 @@ class LoopBench:
             print(f"measuring {figure}", file=sys.stderr, flush=True)
             with self.survive_failure(figure):
                 for result in measure(figure):
-                    print(f"{result.name}: {result.ours:.3f} against {result.floor:.3f} s", file=sys.stderr)
+                    print(
+                        f"{result.name}: {result.ours:.3f} against {result.floor:.3f} {result.unit}",
+                        file=sys.stderr,
+                    )
                     self.results.append(result)
 
 
@@ -221,16 +233,25 @@ def _compare_with_new_folder(bench: LoopBench, laptop: HomeSite, figure: str) ->
     return [*compare(figure, ours, first), *compare(f"{figure}-named", ours_named, first_named)]
 
 
-def _compare_with_ssh(bench: LoopBench, laptop: HomeSite, lender: HomeSite, figure: str) -> list[Result]:
-    project, config = bench.provide_project("small"), bench.folder / "ssh-config"
+@contextmanager
+def _serve_ssh(bench: LoopBench, lender: HomeSite) -> Iterator[tuple[str, str]]:
+    """Give the command that reaches the lender over a new connection, and the one that keeps a connection open."""
+    config = bench.folder / "ssh-config"
     plain = f"ssh -F {config} -o LogLevel=ERROR"
-    shared = f"{plain} -o ControlMaster=auto -o ControlPath={bench.folder}/ssh -o ControlPersist=60"
     with ExitStack() as stack:
         with lender.namespace.entered():
             config.write_text(stack.enter_context(_sshd(bench.folder, lender.machine.address)))
+        yield plain, f"{plain} -o ControlMaster=auto -o ControlPath={bench.folder}/ssh -o ControlPersist=60"
+
+
+def _compare_with_ssh(
+    bench: LoopBench, laptop: HomeSite, lender: HomeSite, time_run: Callable[[Project], Timing], figure: str
+) -> list[Result]:
+    project = bench.provide_project("small")
+    with _serve_ssh(bench, lender) as (plain, shared):
         ours, plain_ssh, shared_ssh = _time_in_turns(
             {
-                "dms": partial(time_dms_run, laptop, project),
+                "dms": partial(time_run, project),
                 "ssh": partial(ByHand(laptop, lender, bench.packages, plain).time_run, project),
                 "shared ssh": partial(ByHand(laptop, lender, bench.packages, shared).time_run, project),
             }
@@ -239,6 +260,14 @@ def _compare_with_ssh(bench: LoopBench, laptop: HomeSite, lender: HomeSite, figu
         *_compare(figure, ours, plain_ssh, first_line_bar=HOME_BAR, prompt_bar=HOME_BAR),
         *_compare(f"{figure}-shared-ssh", ours, shared_ssh),
     ]
+
+
+def _compare_laptop_with_ssh(bench: LoopBench, home: HomeSite, lender: HomeSite, figure: str) -> list[Result]:
+    laptop = JoinedLaptop(bench.folder / "laptop", home, lender)
+    runs = _compare_with_ssh(bench, home, lender, laptop.time_run, figure)
+    with _serve_ssh(bench, lender) as commands:
+        listings = laptop.compare_listing(figure, ROUNDS, *commands)
+    return [*runs, *listings, *laptop.measure_footprint(figure)]
 
 
 def _compare_with_whole_pool(bench: LoopBench, sites: Sequence[HomeSite], figure: str) -> list[Result]:
@@ -286,7 +315,10 @@ def _measure_in_another_home(bench: LoopBench) -> None:
                 time_dms_run(laptop, bench.provide_project("data"))
         bench.measure("loop-home-results", partial(_compare_with_new_folder, bench, laptop))
         slow_down_lines(laptop.testbed, delay_ms=HOME_ROUND_TRIP_MS / 2, rate_mbit=HOME_RATE_MBIT)
-        bench.measure("loop-home", partial(_compare_with_ssh, bench, laptop, lender))
+        bench.measure(
+            "loop-home", partial(_compare_with_ssh, bench, laptop, lender, partial(time_dms_run, laptop))
+        )
+        bench.measure("loop-laptop", partial(_compare_laptop_with_ssh, bench, laptop, lender))
         bench.measure("loop-offline", partial(_compare_with_whole_pool, bench, sites))
         for size in ("files", "data"):
             bench.measure(f"loop-home-{size}", partial(_compare_with_small_project, bench, laptop, size))

@@ -14,7 +14,6 @@ import psutil
 from dmsweb.client.agent.control import SERVER_MODULE
 from dmsweb.testbed.rules import IROH_RELAY_URL, SEALED_PREFIX
 from dmsweb.testbed.shell import build_netns_prefix
-from tests.support.builds import build_once
 from tests.support.homes import TIMEOUT_S, Terminal
 from tests.support.namespaces import Namespace
 from tests.support.require import ROOT
@@ -39,7 +38,7 @@ class Laptop:
 
     netns: str
     folder: Path
-    installation: Path = field(default_factory=lambda: build_once("client", install_client))
+    installation: Path
     settings: Mapping[str, str] = field(default_factory=dict)
 
     @property

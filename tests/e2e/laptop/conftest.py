@@ -1,11 +1,11 @@
 """A laptop with only the client, and the PCs of its friends, each behind a home router."""
 
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 
 import pytest
 
 from tests.support.homes import start_computers
-from tests.support.laptop import Laptop
+from tests.support.laptop import Laptop, install_client
 
 SHORT_TIMERS = {
     "DMS_REPLACE_PAUSE_S": "1",
@@ -16,15 +16,23 @@ SHORT_TIMERS = {
 }
 
 
+@pytest.fixture(scope="package")
+def installation(tmp_path_factory):
+    install_client(folder := tmp_path_factory.mktemp("client"))
+    return folder
+
+
 @pytest.fixture(scope="module")
-def start_homes(tmp_path_factory):
+def start_homes(installation, tmp_path_factory):
     """Return a context manager that gives a laptop in the first kind of home, and a PC in each other."""
 
     @contextmanager
     def start(kinds, **settings):
-        with ExitStack() as stack:
-            homes = stack.enter_context(start_computers(SHORT_TIMERS, "--homes", kinds, "--bare"))
+        with start_computers(SHORT_TIMERS, "--homes", kinds, "--bare") as homes:
             homes.laptop.cut_power()  # only its network is needed
-            yield Laptop(homes.laptop.site.netns, tmp_path_factory.mktemp("laptop"), settings=settings), homes
+            yield (
+                Laptop(homes.laptop.site.netns, tmp_path_factory.mktemp("laptop"), installation, settings),
+                homes,
+            )
 
     return start
