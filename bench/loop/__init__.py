@@ -236,12 +236,13 @@ def _compare_with_new_folder(bench: LoopBench, laptop: HomeSite, figure: str) ->
 @contextmanager
 def _serve_ssh(bench: LoopBench, lender: HomeSite) -> Iterator[tuple[str, str]]:
     """Give the command that reaches the lender over a new connection, and the one that keeps a connection open."""
-    config = bench.folder / "ssh-config"
+    folder = Path(tempfile.mkdtemp(dir=bench.folder))
+    config = folder / "ssh-config"
     plain = f"ssh -F {config} -o LogLevel=ERROR"
     with ExitStack() as stack:
         with lender.namespace.entered():
-            config.write_text(stack.enter_context(_sshd(bench.folder, lender.machine.address)))
-        yield plain, f"{plain} -o ControlMaster=auto -o ControlPath={bench.folder}/ssh -o ControlPersist=60"
+            config.write_text(stack.enter_context(_sshd(folder, lender.machine.address)))
+        yield plain, f"{plain} -o ControlMaster=auto -o ControlPath={folder}/ssh -o ControlPersist=60"
 
 
 def _compare_with_ssh(

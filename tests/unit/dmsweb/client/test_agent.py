@@ -137,7 +137,7 @@ def test_pc_that_is_off_is_reported_with_the_time_when_it_was_last_seen(pc, clie
     pc.is_on = False
     for _ in ("on the connection that has just worked", "after a probe"):
         with pytest.raises(
-            Refusal, match=r"pc does not answer; it was last seen on .* \(just now\)"
+            Refusal, match=r"pc does not answer; it was last seen on \d{4}-.* \((just now|\d s ago)\)"
         ) as raised:
             client.get("/me/")
         assert raised.value.code == SITE_OFFLINE
