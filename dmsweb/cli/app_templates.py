@@ -16,6 +16,7 @@ from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.cli.files.folder_option import FolderOrRepository, include_option
 from dmsweb.client import answers
 from dmsweb.client.selection.upload import UploadOptions
+from dmsweb.client.uploads.ensemble_file import require_self_contained_ensemble
 from dmsweb.client.uploads.repository import FETCH_S
 from dmsweb.client.uploads.upload import prepare_upload, upload_or_fetch_folder
 from node.actors.rules.headers import AFFECTS_WORK
@@ -141,6 +142,7 @@ def deploy(
     if only_print:
         session.show(response, response["Ensemble"].rstrip())
         return
+    require_self_contained_ensemble(content := response["Ensemble"].encode())
     for text in response["Differences"]:
         session.output.log(f"differs: {text}")
     for url in response["Addresses"]:
@@ -151,7 +153,7 @@ def deploy(
             # A script goes on: nothing is deleted, because `rollback` brings the present version back.
             confirm(session, "No option asks for these changes. Continue?", code=AFFECTS_WORK)
     with tempfile.TemporaryDirectory() as scratch:
-        (file := Path(scratch, "template.yaml")).write_text(response["Ensemble"], encoding="utf-8")
+        (file := Path(scratch, "template.yaml")).write_bytes(content)
         invoke_command("apply" if update else "deploy", ["-f", str(file), *read.args])
 
 

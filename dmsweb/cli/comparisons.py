@@ -80,7 +80,7 @@ def compare(
         _download_best(session, comparison, download)
     elif not (as_csv or session.json):
         session.output.log(_describe_best(comparison.document))
-        session.output.log(f"curves: {comparison.url}")
+        session.output.log(f"curves: {comparison.url or f'in the dashboard, which {DMS} open shows'}")
 
 
 def _print_table(out: Output, comparison: answers.Comparison) -> None:

@@ -50,10 +50,13 @@ def _create_or_renew_hook(
         {} if workflow is None else {"Workflow": workflow}
     )
     response: answers.HookAddress = session.call(f"/dms/node/deployment/update/hook/{action}", request)
-    address = (response["Site"] or session.client.url.rstrip("/")) + response["Path"]
+    site = response["Site"] or session.client.web_url.rstrip("/")
+    address = site + response["Path"]
 
     def render(out: Output) -> None:
         out.print_line(address)
+        if not site:
+            out.log("This is only the path. Ask the site's owner for a web address to put before it.")
         out.log("It is not shown again. Give it to GitHub or GitLab as a webhook, or: curl -fX POST ADDRESS")
         for line in _describe_hook(response):
             out.log(line)

@@ -16,6 +16,7 @@ from capabilities.config.garbage_collection import GC_THRESHOLDS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import EXIT_DONE, EXIT_FAILED, EXIT_TIMED_OUT, EXIT_USAGE
 from dmsweb.cli.common.session import Session, add_output_option, apply_global_options, common_options
+from dmsweb.cli.common.terminal_filter import install_terminal_filters
 from dmsweb.cli.help.groups import LazyGroup
 lazy from capabilities.rules.version import get_release_version
 lazy from dmsweb.cli.compose.hints import ALTERNATIVE_HINTS
@@ -77,10 +78,10 @@ def run(arguments: Sequence[str]) -> int:
 
 def _report_refusal(session: Session, refusal: Refusal) -> int:
     document = refusal.to_problem()
-    trace = document.pop("trace", "")
+    document.pop("trace", None)
     if session.json:
         session.output.print_json(document)
-    if trace:
+    if trace := refusal.members.get("trace"):
         session.output.log(trace.rstrip())
     session.output.print_problem(document)
     return EXIT_TIMED_OUT if refusal.code == "timed_out" else EXIT_FAILED
@@ -126,6 +127,7 @@ def main() -> NoReturn:
         if isinstance(stream, io.TextIOWrapper):
             # A name with a letter that the locale lacks must not end the command: a question mark replaces it.
             stream.reconfigure(errors="replace")
+    install_terminal_filters()
     gc.set_threshold(*GC_THRESHOLDS)
     last_steps = ExitStack()
     atexit.register(last_steps.close)  # first, so that it runs after the exit handlers of the command

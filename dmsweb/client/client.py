@@ -117,7 +117,7 @@ class Client:
 
     @property
     def url(self) -> str:
-        """The address of the site."""
+        """The address of the site for `Client`. One that begins with `dmsweb://` is none for a browser."""
         return self._session.client.url
 
     def close(self) -> None:

@@ -43,8 +43,9 @@ class Comparison:
 
     @property
     def url(self) -> str:
-        """The address of the page with the overlaid curves."""
-        return f"{self._session.client.url}/deployments/compare/?{urlencode(self._query, doseq=True)}"
+        """The address of the page with the overlaid curves; empty for a site that only `dms open` shows."""
+        site = self._session.client.web_url
+        return site and f"{site}/deployments/compare/?{urlencode(self._query, doseq=True)}"
 
     def to_csv(self) -> str:
         """Return the table as it is now, as CSV."""

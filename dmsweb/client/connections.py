@@ -10,7 +10,7 @@ from typing import Any
 from urllib.parse import unquote, urlencode
 from urllib.request import getproxies, proxy_bypass
 
-from urllib3 import HTTPConnectionPool, PoolManager, ProxyManager, Timeout, exceptions
+from urllib3 import BaseHTTPResponse, HTTPConnectionPool, PoolManager, ProxyManager, Timeout, exceptions
 from urllib3.connection import HTTPConnection
 from urllib3.exceptions import LocationParseError
 from urllib3.util import Url, make_headers, parse_url
@@ -22,6 +22,8 @@ from capabilities.rules.refusal import Refusal
 
 Params = Mapping[str, Any]
 CHUNK_BYTES = 1 << 16
+# The limit for a document or a message that is held in memory. A few kilobytes of gzip could otherwise fill it.
+RESPONSE_MAX_BYTES = 64 << 20
 # Logs and uploads run in several threads.
 KEPT_CONNECTIONS = 20
 CERTIFICATE_CHANGED = "certificate_changed"
@@ -52,6 +54,19 @@ class RequestBody:
         """Return the body with a JSON object."""
         text = json.dumps(document, ensure_ascii=False, separators=(",", ":"), allow_nan=False)
         return cls.from_bytes(text.encode(), "application/json")
+
+
+def read_whole_body(response: BaseHTTPResponse) -> bytes:
+    """Return the decoded body of a response. Raise Refusal if it is too large for the memory."""
+    body = bytearray()
+    while chunk := response.read(CHUNK_BYTES):
+        body += chunk
+        if len(body) > RESPONSE_MAX_BYTES:
+            response.close()
+            raise Refusal(
+                "unexpected_response", f"the site's response has more than {RESPONSE_MAX_BYTES >> 20} MiB"
+            )
+    return bytes(body)
 
 
 def encode_query(params: Params) -> str:

@@ -4,6 +4,7 @@ import os
 import time
 import warnings
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path, PurePosixPath
 from typing import Literal, Self
 
@@ -24,7 +25,9 @@ from dmsweb.client.job_resources import fetch_job_use, fetch_metrics, fetch_newe
 from dmsweb.client.logs import follow_log_lines, read_log_lines
 from dmsweb.client.results.downloader import ResultsDownloader, fetch_copy_notice
 from dmsweb.client.results.mapping import ResultMapping
-from dmsweb.client.session import SiteSession
+from dmsweb.client.results.placement import is_project_folder
+from dmsweb.client.session import SiteSession, find_joined_site
+from dmsweb.client.single_task import FOLDER
 from dmsweb.client.time_limit import compute_deadline, limit_requests
 from dmsweb.client.waiting import wait_until_settled, watch_site
 
@@ -250,14 +253,20 @@ class Job:
         folder = Path(into or ".").expanduser().resolve()
         if not (paths or declared):
             record = find_job(self._session.home, self.id) if into is None else None
-            return [ResultMapping(changes, record.folder if record else folder)]
+            return [ResultMapping(FOLDER, record.folder) if record else ResultMapping(changes, folder)]
         for path in paths:
             is_declared = any(PurePosixPath(path).is_relative_to(top) for top in declared)
             if not (changes or is_declared or path.startswith("/")):
                 raise InvalidArgument(
                     f"{path!r} is not among the results ({', '.join(declared)}); into= names the folder on this machine"
                 )
-        return [ResultMapping.for_folder(path, folder) for path in paths or declared]
+        mappings = [ResultMapping.for_folder(path, folder) for path in paths or declared]
+        if paths or not find_joined_site(self._session):
+            return mappings
+        mappings = [replace(mapping, is_in_project=is_project_folder(folder)) for mapping in mappings]
+        for mapping in mappings:
+            mapping.require_unreserved_place(folder)
+        return mappings
 
     def stop(self, *, wait: bool = True, timeout: float | None = None) -> Self:
         """Stop the job unless it has ended, and return it. Its log and its results stay."""

@@ -2,6 +2,7 @@
 
 import os
 import shlex
+import shutil
 import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -11,9 +12,11 @@ from capabilities.rules.product import DMS, ROOT
 from capabilities.rules.refusal import Refusal
 from deployments.formats.archives import InvalidArchiveError, open_chunk_stream
 from deployments.formats.entries import describe_link_escape
+from deployments.formats.selection.select import TOOLING_NAMES
 from dmsweb.client import answers
-from dmsweb.client.session import SiteSession
-from workers.browse.tree import FOLDER, FileOperationError, Tree
+from dmsweb.client.results.mapping import make_safe_relative_path
+from dmsweb.client.session import SiteSession, find_joined_site
+from workers.browse.tree import FOLDER, FileOperationError, Tree, format_file_name
 from workers.browse.unpacker import Unpacker, UnpackOptions
 
 
@@ -29,36 +32,57 @@ class FetchedCode:
 
 def fetch_code(session: SiteSession, key: str, folder: Path) -> FetchedCode:
     """Copy a job's upload and its versions into a new or empty folder. Raises Refusal."""
-    document = session.get("/code/", run=key)
+    document, joined = session.get("/code/", run=key), find_joined_site(session)
     try:
         if os.path.lexists(folder) and not (folder.is_dir() and not any(folder.iterdir())):
             hint = "name a new folder, so that only the job's files are in it"
             raise Refusal("exists", f"{folder} exists, and is no empty folder", status=409, hint=hint)
         folder.mkdir(parents=True, exist_ok=True)
-        left_out = _unpack_archive(session.stream("/code/archive/", run=document["key"]), folder)
+        chunks = session.stream("/code/archive/", run=document["key"])
+        left_out = _unpack_archive(chunks, folder, keeps_tooling=joined is None)
     except (FileOperationError, InvalidArchiveError, OSError) as error:
         raise Refusal("copy_failed", f"the code cannot be copied to {folder}: {error}") from None
-    workdir = os.path.normpath(folder / document["workdir"])
+    workdir = os.path.normpath(folder / make_safe_relative_path(document["workdir"]))
     change = "" if workdir == os.curdir else f"cd {shlex.quote(workdir)} && "
     program = shlex.quote(str(ROOT / DMS)) if "/" in DMS else DMS  # `./dms` is not in the new folder
+    notes = [*document["notes"], *(f"Left out: {text}" for text in left_out)]
+    if joined:
+        notes.append(
+            f"The owner of {joined.name} could have changed the code and the commands. Read them first."
+        )
     return FetchedCode(
         folder,
         f"{change}{program} {shlex.join(document['dms_words'])}",
         change + shlex.join(document["uv_words"]) if document["uv_words"] else "",
-        [*document["notes"], *(f"Left out: {text}" for text in left_out)],
+        notes,
     )
 
 
-def _unpack_archive(chunks: Iterator[bytes], folder: Path) -> list[str]:
+def _unpack_archive(chunks: Iterator[bytes], folder: Path, *, keeps_tooling: bool) -> list[str]:
     """Fill the folder only when all has arrived: half a project might still run. Return what was left out."""
     left_out: list[str] = []
     options = UnpackOptions(bars_link=describe_link_escape, spares_disk=True)
     with tempfile.TemporaryDirectory(dir=folder) as staging, Tree(os.open(staging, FOLDER)) as tree:
         with open_chunk_stream(chunks) as archive:
             Unpacker(tree.root, "code", options, left_out.append).unpack(archive, lambda count: None)
+        if not keeps_tooling:
+            left_out += _remove_tooling(Path(staging, "code"))
         for path in list(Path(staging, "code").iterdir()):
             path.rename(folder / path.name)
     return left_out
+
+
+def _remove_tooling(top: Path) -> Iterator[str]:
+    """Delete repositories and environments, and yield their paths. A shell's prompt or an editor runs those unasked."""
+    for folder, subfolders, files in top.walk():
+        for name in (*subfolders, *files):
+            if name.lower() in TOOLING_NAMES:
+                if name in subfolders:
+                    subfolders.remove(name)
+                    shutil.rmtree(folder / name)
+                else:
+                    (folder / name).unlink()
+                yield format_file_name(str((folder / name).relative_to(top)))
 
 
 def format_code_difference(difference: answers.CodeDifference) -> str:

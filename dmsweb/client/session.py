@@ -13,6 +13,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.addresses.rules import WAKING
 from deployments.logs.rules.frames import Frame
 from dmsweb.client import answers
+from dmsweb.client.saved_login import SavedLogin, list_joined_sites
 
 if TYPE_CHECKING:
     from dmsweb.client.transport import Transport
@@ -127,6 +128,11 @@ class SiteSession(ABC):
     def log(self, path: str, **params: Any) -> Iterator[Frame]:
         """Yield the frames of a log below /api/v1, as `Transport.log` does."""
         return self.client.log(path, **params)
+
+
+def find_joined_site(session: SiteSession) -> SavedLogin | None:
+    """Return the session's site if this computer has joined it. Its owner is then a lender, whatever it claims."""
+    return next((site for site in list_joined_sites(session.home) if site.url == session.client.url), None)
 
 
 def join_first[Item](items: Sequence[Item], format_item: Callable[[Item], str]) -> str:

@@ -4,7 +4,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import RELEASE, is_older_release
 from dmsweb.client.session import SiteSession, suppress_missing_or_forbidden
 
-UPGRADE_HINT = "upgrade the site, or use the client of its release"
+UPGRADE_HINT = "ask its owner to upgrade the site, or install that release from the repository of dmsweb"
 
 
 def fetch_older_release(session: SiteSession) -> str | None:
@@ -13,7 +13,7 @@ def fetch_older_release(session: SiteSession) -> str | None:
         release = session.get("/me/").get("release")
         if release is None:
             return "0.5 or earlier"  # these do not name their release
-        if is_older_release(release, f"{RELEASE.rpartition('.')[0]}.0"):
+        if is_older_release(str(release), f"{RELEASE.rpartition('.')[0]}.0"):
             return release
     return None
 

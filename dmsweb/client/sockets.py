@@ -9,7 +9,7 @@ from websockets.exceptions import ProxyError
 from websockets.typing import Origin
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.client.connections import build_proxy_refusal, translate_connection_error
+from dmsweb.client.connections import RESPONSE_MAX_BYTES, build_proxy_refusal, translate_connection_error
 from dmsweb.client.transport import CONNECT_TIMEOUT_S, Transport
 
 FIRST_WINDOW_BYTES = 65_536
@@ -28,6 +28,8 @@ def build_websocket_refusal(client: Transport, error: Exception) -> Refusal:
 
 def build_websocket_arguments(client: Transport, path: str) -> tuple[str, dict[str, Any]]:
     """Return the address of a WebSocket of the client's site, and the options for `connect`."""
+    if not path.startswith("/"):  # it comes from the site, and `@HOST/` would lead to another server
+        raise Refusal("unexpected_response", f"the site has sent {path[:100]!r} as the path of a WebSocket")
     parts = urlsplit(client.base_url)
     scheme = "wss" if parts.scheme == "https" else "ws"
     headers = {"Authorization": f"Bearer {client.token}"}
@@ -39,7 +41,7 @@ def build_websocket_arguments(client: Transport, path: str) -> tuple[str, dict[s
         "user_agent_header": "dms-cli",
         "ssl": client.build_tls_context() if scheme == "wss" else None,
         "compression": None,
-        "max_size": None,
+        "max_size": RESPONSE_MAX_BYTES,
         "max_queue": 4,
         "open_timeout": CONNECT_TIMEOUT_S * 2,
         "proxy": client.proxy.address.url if client.proxy else None,

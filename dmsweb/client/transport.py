@@ -36,6 +36,7 @@ from dmsweb.client.connections import (
     encode_query,
     find_proxy,
     locate_authorities,
+    read_whole_body,
     translate_http_error,
 )
 from dmsweb.client.errors import SiteRefusal
@@ -126,6 +127,11 @@ class Transport:
     def name(self) -> str:
         """The site as messages name it: by its address, or by the name under which this computer has joined it."""
         return self.url.removeprefix(AGENT_SCHEME)
+
+    @property
+    def web_url(self) -> str:
+        """The address for a browser; empty for a site that only the agent reaches."""
+        return "" if self.endpoint else self.url
 
     @property
     def base_url(self) -> str:
@@ -259,7 +265,7 @@ class Transport:
         """Post JSON and return the response, both unchanged, as their signatures require. Raises Refusal."""
         sent = RequestBody.from_bytes(body, "application/json")
         with self._translate_errors():
-            return self._open("POST", path, None, _build_timeout(None, sent), sent).data
+            return read_whole_body(self._open("POST", path, None, _build_timeout(None, sent), sent))
 
     def send(
         self,
@@ -290,12 +296,14 @@ class Transport:
     ) -> Any:
         def fetch() -> bytes:
             with self._translate_errors():
-                return self._open(method, path, params, _build_timeout(timeout_s, body), body, headers).data
+                return read_whole_body(
+                    self._open(method, path, params, _build_timeout(timeout_s, body), body, headers)
+                )
 
         data = send_within_limit(partial(retry_lost_response, fetch) if method == "GET" else fetch, self.url)
         try:
             return loads(data)
-        except ValueError:
+        except ValueError, RecursionError:
             raise _build_not_a_site_refusal(self.url) from None
 
     def open_transfer(
@@ -475,8 +483,8 @@ def _build_not_a_site_refusal(url: str) -> Refusal:
 
 def _parse_refusal(response: BaseHTTPResponse) -> Refusal:
     try:
-        document = loads(response.data)
-    except ValueError:
+        document = loads(read_whole_body(response))
+    except ValueError, RecursionError:
         document = None
     if not isinstance(document, dict):
         document = {"detail": f"the site answered {response.status} {response.reason}"}

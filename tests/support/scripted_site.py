@@ -3,7 +3,7 @@
 import json
 import threading
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -24,7 +24,8 @@ class ScriptedSite(ThreadingHTTPServer):
     """The job runs as attempt 1 on `gaming-pc` at first. Like a site of release 0.5, this one sends no heartbeats.
 
     The machines in `offline` deliver no logs, and `refused_logs` counts the requests for these. `calls` has the names
-    of the invoked behaviors, and `checks` counts the requests for the deployment.
+    of the invoked behaviors, and `checks` counts the requests for the deployment. A function in `overrides` responds
+    to the requests for its path.
     """
 
     def __init__(self) -> None:
@@ -40,6 +41,7 @@ class ScriptedSite(ThreadingHTTPServer):
         self.log_queries: list[LogQuery] = []
         self.offline: set[str] = set()
         self.calls: list[str] = []
+        self.overrides: dict[str, Callable[[BaseHTTPRequestHandler], None]] = {}
         self.checks = 0
         self.refused_logs = 0
         self.changed = threading.Condition()
@@ -95,6 +97,9 @@ class _Handler(BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:  # noqa: N802
         address, site = urlsplit(self.path), self.server
+        if respond := site.overrides.get(address.path):
+            respond(self)
+            return
         params = dict(parse_qsl(address.query))
         match address.path.strip("/").split("/"):
             case ["api", "v1", "deployments", _]:
@@ -117,6 +122,9 @@ class _Handler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:  # noqa: N802
         self.rfile.read(int(self.headers["Content-Length"]))
         self.server.calls.append(name := self.path.rpartition("/")[2])
+        if respond := self.server.overrides.get(self.path):
+            respond(self)
+            return
         if name == "exec":  # an earlier release knows no interrupt
             self._send_json({"type": "urn:dms:problem:invalid_request", "detail": "Files"}, 400)
             return

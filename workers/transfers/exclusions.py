@@ -1,6 +1,6 @@
 """Keeps excluded paths out of a sync. The leading computer filters both listings, so the volume's end needs nothing."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
@@ -12,14 +12,22 @@ from workers.transfers.passes import EntryPair
 
 @dataclass(frozen=True, slots=True)
 class Exclusions:
-    """The paths that are not copied, and those that are not deleted, which include the former."""
+    """The paths that are not copied, and those that are not deleted, which include the former.
+
+    A path for which `is_reserved` holds is both. The source cannot be trusted with it, nor with a link to it.
+    """
 
     skipped: IgnoreRules
     protected: IgnoreRules
+    is_reserved: Callable[[str], bool] | None = None
 
     def is_excluded(self, path: str) -> bool:
         """Say whether a path of a listing is excluded."""
-        return _matches(self.skipped, path)
+        return _matches(self.skipped, path) or self.reserves(path)
+
+    def reserves(self, path: str) -> bool:
+        """Say whether a path of a listing is reserved."""
+        return bool(path and self.is_reserved and self.is_reserved(path))
 
     def can_enter(self, folder: str) -> bool:
         """Say whether anything in a folder could be copied."""
@@ -54,7 +62,7 @@ class Exclusions:
 
         A folder is deleted with its content. So its pair follows that content, once it is known that none must stay.
         """
-        if not self.protected.files:
+        if not (self.protected.files or self.is_reserved):
             yield from pairs
             return
         doomed: list[tuple[VolumeEntry | None, VolumeEntry]] = []
@@ -63,7 +71,7 @@ class Exclusions:
                 yield doomed.pop()
             if target is None or (source and (source.kind == "folder") == (target.kind == "folder")):
                 yield source, target
-            elif _matches(self.protected, target.path):
+            elif _matches(self.protected, target.path) or self.reserves(target.path):
                 if replacement := source or (doomed[0][0] if doomed else None):
                     text = (
                         f"{format_volume_path(replacement.path)} would replace the "

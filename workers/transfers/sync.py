@@ -1,6 +1,7 @@
 """`volumes sync`: one pass between a folder of a person's computer and one of a volume. That computer leads it."""
 
 import itertools
+import posixpath
 from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Any, Final
@@ -17,6 +18,7 @@ from workers.transfers.program import Receiver, Sender, map_endpoint_methods
 from workers.transfers.writer import GrowthBudget
 
 BARRED: Final = "pipes, and links that lead out of the folder"
+RESERVED: Final = "repositories, credentials, a project's code, and links to them"
 
 
 class LocalEndpoint(TransferEndpoint):
@@ -73,6 +75,7 @@ class SyncPass(TransferPass):
         self.newer: list[str] = []
         self.links: list[VolumeEntry] = []
         self.secrets: set[str] = set()
+        self._copied_files: set[str] = set()
         self._created_path = ""
         self._await_batch: Callable[[], object] = _do_nothing
 
@@ -113,11 +116,24 @@ class SyncPass(TransferPass):
             yield page
 
     def _list_source(self) -> Iterator[VolumeEntry]:
-        for entry in self._exclusions.filter_source(super()._list_source()):
+        for entry in self._exclusions.filter_source(self._count_reserved(super()._list_source())):
             if (entry.kind, entry.to) == ("other", SECRET):
                 self.secrets.add(entry.path)
             else:
                 yield entry
+
+    def _count_reserved(self, entries: Iterator[VolumeEntry]) -> Iterator[VolumeEntry]:
+        for entry in entries:
+            if self._exclusions.reserves(entry.path):
+                self.stats.left_out[RESERVED] += 1
+            yield entry
+
+    def _is_link_to_own_file(self, entry: VolumeEntry) -> bool:
+        """Say whether a link would give another name to a file that the source has not made."""
+        if entry.kind == "hard":
+            return self._exclusions.is_reserved is not None and entry.to not in self._copied_files
+        target = posixpath.normpath(posixpath.join(posixpath.dirname(entry.path), entry.to))
+        return entry.kind == "link" and self._exclusions.reserves(target)
 
     def _list_pairs(self) -> Iterator[EntryPair]:
         top = None
@@ -131,6 +147,8 @@ class SyncPass(TransferPass):
                 top = target_entry
             elif self._downloads and _is_barred(source_entry):
                 self.stats.left_out[BARRED] += 1
+            elif source_entry.to and self._is_link_to_own_file(source_entry):
+                self.stats.left_out[RESERVED] += 1
             elif target_entry and target_entry.kind == "folder" != source_entry.kind and not self._delete:
                 text = (
                     f"{format_volume_path(source_entry.path)} is a folder "
@@ -142,6 +160,8 @@ class SyncPass(TransferPass):
             else:
                 if source_entry.kind == "link":
                     self.links.append(source_entry)
+                elif source_entry.kind == "file" and self._exclusions.is_reserved:
+                    self._copied_files.add(source_entry.path)
                 uid, gid = self._owner or ((target_entry or top).uid, (target_entry or top).gid)
                 yield source_entry._replace(uid=uid, gid=gid), target_entry
 

@@ -11,6 +11,7 @@ from capabilities.rules.refusal import Refusal
 CONTENT_TYPE = "application/vnd.dms.log-frames"
 TEXT, NOTICE, END, BROKEN = b"t", b"n", b"e", b"x"
 HEAD_BYTES = 5
+FRAME_MAX_BYTES = 64 << 20
 # A followed log sends an empty text frame after so long without news, so that a reader can notice a dead connection.
 HEARTBEAT_S = 15.0
 
@@ -43,7 +44,10 @@ def encode_log_frames(chunks: Iterable[bytes], notices: deque[bytes]) -> Iterato
 
 
 def decode_log_frames(chunks: Iterable[bytes]) -> Iterator[Frame]:
-    """Yield the frames of a stream whose chunks may end anywhere. Omit an incomplete frame at the end."""
+    """Yield the frames of a stream whose chunks may end anywhere. Omit an incomplete frame at the end.
+
+    Raise Refusal for a frame that is too large to hold.
+    """
     buffer = bytearray()
     for chunk in chunks:
         buffer += chunk
@@ -51,6 +55,10 @@ def decode_log_frames(chunks: Iterable[bytes]) -> Iterator[Frame]:
         while len(buffer) - start >= HEAD_BYTES:
             body = start + HEAD_BYTES
             end = body + int.from_bytes(buffer[start + 1 : body], "big")
+            if end - body > FRAME_MAX_BYTES:
+                raise Refusal(
+                    "unexpected_response", f"a part of the log has more than {FRAME_MAX_BYTES >> 20} MiB"
+                )
             if len(buffer) < end:
                 break
             yield bytes(buffer[start : start + 1]), bytes(buffer[body:end])

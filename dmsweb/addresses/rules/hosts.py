@@ -6,6 +6,7 @@ from string import punctuation
 from urllib.parse import quote
 
 from capabilities.rules.hosts import is_loopback_host
+from node.guests.rules import TUNNEL_HOST
 
 LABEL = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?")
 LOCAL = "localhost"
@@ -33,11 +34,12 @@ def find_service_host(host: str, name: str, domain: str) -> str | None:
     """Return the host of a service for somebody who reaches the site at `host`; None if there is none.
 
     On this machine every name below `localhost` leads here. Elsewhere the operator must have set a domain.
+    A computer that comes through the endpoint reaches no host of a service.
     """
     hostname, port = split_host_header(host)
     if is_loopback_host(hostname.strip("[]")):
         return f"{name}.{LOCAL}{port}"
-    return f"{name}.{domain}{port}" if domain else None
+    return f"{name}.{domain}{port}" if domain and hostname != TUNNEL_HOST else None
 
 
 def build_safe_location(origin: str, path: str) -> str:

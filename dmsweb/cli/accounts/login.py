@@ -42,7 +42,7 @@ def login(session: Session, address: str, browser: bool) -> None:
         "POST", "/login/begin", json={"Challenge": challenge, "Name": platform.node()[:60] or "a computer"}
     )
     session.output.log(f"open {pending_login['Page']}\nand type the code {pending_login['Code']}")
-    if browser and sys.stderr.isatty():
+    if browser and sys.stderr.isatty() and pending_login["Page"].startswith(f"{client.url}/"):
         webbrowser.open(pending_login["Page"])
     until = time.monotonic() + pending_login["WaitS"]
     while not (token := client.send("POST", "/login/claim", json={"Secret": secret})["Token"]):

@@ -153,7 +153,7 @@ def invite(session: Session, role: str, name: str, days: float | None, team: str
     response = invoke_local_or_remote(session, "/dms/user/invite", payload)
     link = response["Link"]
     if link.startswith("/"):
-        link = f"{session.client.url}{link}" if session.url else _build_absolute_url(session, link)
+        link = f"{session.client.web_url}{link}" if session.url else _build_absolute_url(session, link)
     document = {
         "link": link,
         "role": response["Role"],

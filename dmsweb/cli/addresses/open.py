@@ -1,53 +1,82 @@
-"""`open`: a service in the browser, on the site's own names or, where it has none, below this machine's localhost."""
+"""`open`: a service or the dashboard in the browser, on the site's own names or below this machine's localhost."""
 
 import asyncio
+import hashlib
 import sys
 import webbrowser
 from typing import Final
-from urllib.parse import urlsplit
+from urllib.parse import quote, urlsplit
 
 import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.formats.answers import NEVER_HTTP
-from dmsweb.addresses.rules.hosts import LOCAL, find_service_host
+from dmsweb.addresses.rules.hosts import LABEL, LOCAL, find_service_host
 from dmsweb.cli.addresses.forward import OPEN, ForwardTarget, parse_port_pair, serve_port_forward
 from dmsweb.cli.common.completion import complete_deployment_names
 from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.client.session import find_joined_site
+lazy from dmsweb.client.agent.control import request_dashboard_link
 
 INFO: Final = "/dms/node/deployment/info"
+LOGIN: Final = "/dms/me/login"
 
 
 @cli_command(
-    "open", help="Open a service in the browser. Without PORT: the one that its image or its ensemble names."
+    "open",
+    help="Open a service in the browser, or without a name the dashboard. "
+    "Without PORT: the one that its image or its ensemble names.",
 )
-@click.argument("deployment", shell_complete=complete_deployment_names)
+@click.argument("deployment", default="", shell_complete=complete_deployment_names)
 @click.argument("words", metavar="[ALLOCATION] [PORT]", nargs=-1)
 @click.option(
     "--browser/--no-browser", default=True, help="Whether to open the page, or only print its address."
 )
 def open_(session: Session, deployment: str, words: tuple[str, ...], browser: bool) -> None:
     """Print the address of the service and open it. Without a name for it, carry its connections until Ctrl-C."""
+    if not deployment:
+        _open_dashboard(session, browser=browser)
+        return
     allocation_name, port = resolve_allocation_and_port(session, deployment, words, guess=True)
     payload = {"EnsembleID": deployment, "AllocationName": allocation_name, "Port": port, "Web": True}
     response = session.call(OPEN, payload)
-    site = urlsplit(session.client.url)
-    host = find_service_host(site.netloc, response["WebName"], response["WebDomain"])
-    if host is not None:
-        _print_and_open_url(session, f"{site.scheme}://{host}/", browser=browser)
+    name, domain = response["WebName"], response["WebDomain"]
+    if not all(map(LABEL.fullmatch, [name, *(domain.lower().split(".") if domain else ())])):
+        raise Refusal("unexpected_response", f"the site has sent no valid host name for {deployment}")
+    site = urlsplit(session.client.web_url)
+    if site.netloc and (host := find_service_host(site.netloc, name, domain)):
+        if not _print_and_open_url(session, f"{site.scheme}://{host}/", browser=browser):
+            session.output.log(
+                f"open it in a browser, with your login; for curl: {DMS} deployments service-token new NAME"
+            )
         return
+    local_port = None
+    if joined := find_joined_site(session):
+        # A lender must get neither the cookies of another local name, nor the port that a local program expects.
+        name, local_port = f"{name}.{hashlib.sha256(joined.name.encode()).hexdigest()[:8]}", 0
+
+    def on_listening(bound_port: int) -> None:
+        address = f"http://{name}.{LOCAL}:{bound_port}/"
+        _print_and_open_url(session, address, browser=browser, until="; Ctrl-C ends this")
+
     target = ForwardTarget(session, deployment, response["AllocationName"], port)
+    asyncio.run(serve_port_forward(target, local_port, on_listening=on_listening))
 
-    def on_listening(local_port: int) -> None:
-        _print_and_open_url(
-            session,
-            f"http://{response['WebName']}.{LOCAL}:{local_port}/",
-            browser=browser,
-            until="; Ctrl-C ends this",
-        )
 
-    asyncio.run(serve_port_forward(target, None, on_listening=on_listening))
+def _open_dashboard(session: Session, *, browser: bool) -> None:
+    """A joined site knows no password of the person, so its address logs them in."""
+    client = session.client
+    if (joined := find_joined_site(session)) is None:
+        _print_and_open_url(session, f"{client.web_url}/", browser=browser)
+        return
+    login_path = session.call(LOGIN)["Path"]
+    if client.web_url:
+        address = f"{client.web_url}/{quote(login_path.removeprefix('/'))}"
+    else:
+        address = request_dashboard_link(session.home, joined.name, login_path)
+    if not _print_and_open_url(session, address, browser=browser):
+        session.output.log(f"open it in a browser to see the dashboard of {joined.name}; the link works once")
 
 
 def resolve_allocation_and_port(
@@ -66,15 +95,13 @@ def resolve_allocation_and_port(
     return allocation_name or service, port
 
 
-def _print_and_open_url(session: Session, address: str, *, browser: bool, until: str = "") -> None:
+def _print_and_open_url(session: Session, address: str, *, browser: bool, until: str = "") -> bool:
+    """Return False if a person has to open the address."""
     if session.json:
         session.output.print_json_line({"address": address})
     else:
         session.output.print_line(f"{address}{until}")
-    if not (browser and sys.stderr.isatty() and webbrowser.open(address)) and not (session.json or until):
-        session.output.log(
-            f"open it in a browser, with your login; for curl: {DMS} deployments service-token new NAME"
-        )
+    return (browser and sys.stderr.isatty() and webbrowser.open(address)) or session.json
 
 
 def _select_web_port(session: Session, deployment: str, allocation: str, *, guess: bool) -> tuple[str, int]:

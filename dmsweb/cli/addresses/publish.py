@@ -51,8 +51,11 @@ def publish(
     payload |= {"Access": access} if access else {}
     payload |= {"Domain": domain} if domain is not None else {}
     response = session.call(PUBLISH, payload)
-    site = urlsplit(session.client.url)
-    host = response["Domain"] or find_service_host(site.netloc, response["WebName"], response["WebDomain"])
+    site, host = urlsplit(session.client.web_url), None
+    if site.netloc:
+        host = response["Domain"] or find_service_host(
+            site.netloc, response["WebName"], response["WebDomain"]
+        )
     address = f"{site.scheme}://{host}{response['Path']}" if host else ""
     if warning := response.get("Warning"):
         session.output.log(f"warning: {warning}")
@@ -69,7 +72,14 @@ def publish(
         session.output.print_line(
             f"The link is valid until {datetime.fromisoformat(ends_at):%Y-%m-%d %H:%M} UTC."
         )
-    if not host or host.partition(":")[0].endswith(f".{LOCAL}"):
+    if not site.netloc:
+        session.output.log(
+            f"this computer knows no web address of the site, so ask its owner for one; {DMS} open {deployment} "
+            "opens the service here"
+        )
+        if response["Path"] != "/":
+            session.output.print_line(f"The link's path is {response['Path']}")
+    elif not host or host.partition(":")[0].endswith(f".{LOCAL}"):
         session.output.log(
             "other machines cannot reach it yet: give services names with DMS_APPS_DOMAIN, or this one with --domain"
         )

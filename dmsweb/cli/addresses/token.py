@@ -40,8 +40,12 @@ def new(session: Session, deployment: str, words: tuple[str, ...], name: str, fo
         out.print_line(response["Token"])
         until = format_timestamp(response["ExpiresAt"])
         out.log(f"It opens port {port} of {response['Service']} until {until} UTC, and is not shown again:")
-        out.log(f"  curl -H '{response['Header']}: TOKEN' {session.client.url.rstrip('/')}/")
+        out.log(f"  curl -H '{response['Header']}: TOKEN' {session.client.web_url.rstrip('/') or 'SITE'}/")
         out.log("It also works as an API key, in Authorization: Bearer.")
+        if not session.client.web_url:
+            out.log(
+                f"Ask the site's owner for its address. This computer needs neither: {DMS} open {deployment}"
+            )
 
     session.show(response, render)
 

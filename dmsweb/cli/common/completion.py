@@ -1,5 +1,7 @@
 """Names of deployments for the completion in a shell. It is quick and says nothing, also when no site runs."""
 
+import re
+
 import click
 
 from capabilities.rules.refusal import Refusal
@@ -8,6 +10,8 @@ from dmsweb.client import answers
 
 TIMEOUT_S = 1.5
 MAX_COMPLETIONS = 100
+# Bash puts a completion on the command line without quotes.
+PLAIN_WORD = re.compile(r"\w[\w.@+/-]*")
 
 
 def complete_deployment_names(ctx: click.Context, param: click.Parameter, incomplete: str) -> list[str]:
@@ -21,10 +25,16 @@ def complete_deployment_names(ctx: click.Context, param: click.Parameter, incomp
         rows: list[answers.Deployment] = session.client.send(
             "GET", "/deployments/", params={"limit": MAX_COMPLETIONS, "search": word}, timeout_s=TIMEOUT_S
         )["items"]
-    except Refusal, OSError, ValueError:
+        names = [row["name"] for row in rows] + [
+            f"{row['owner_name']}/{row['name']}" for row in rows if slash
+        ]
+        return [
+            name
+            for name in dict.fromkeys(names)
+            if PLAIN_WORD.fullmatch(name) and name.startswith(incomplete)
+        ]
+    except Refusal, OSError, ValueError, LookupError, TypeError:
         return []
-    names = [row["name"] for row in rows] + [f"{row['owner_name']}/{row['name']}" for row in rows if slash]
-    return [name for name in dict.fromkeys(names) if name.startswith(incomplete)]
 
 
 deployments_argument = click.argument(

@@ -10,7 +10,10 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import RELEASE
 from dmsweb.cli.common.server_only import build_no_server_refusal
 from dmsweb.cli.common.session import Session
+from dmsweb.client.session import find_joined_site
 from dmsweb.client.site_release import UPGRADE_HINT, fetch_older_release
+
+CAUSE_MAX_CHARS = 200
 
 
 def translate_unexpected_error(error: Exception, session: Session) -> Refusal:
@@ -41,7 +44,7 @@ def translate_unexpected_error(error: Exception, session: Session) -> Refusal:
         return Refusal(
             "timed_out", str(error) or "the command took too long", hint=f"{DMS} site status shows what runs"
         )
-    return _find_older_site_refusal(session) or Refusal(
+    return _find_response_refusal(error, session) or Refusal(
         "internal_error",
         f"the command failed unexpectedly ({type(error).__name__}: {error})",
         status=500,
@@ -50,13 +53,25 @@ def translate_unexpected_error(error: Exception, session: Session) -> Refusal:
     )
 
 
-def _find_older_site_refusal(session: Session) -> Refusal | None:
-    """Return a refusal if the site is older than this client. Only a failed command asks, to save a request."""
+def _find_response_refusal(error: Exception, session: Session) -> Refusal | None:
+    """Return a refusal if the site's response is the likely cause. Only a failed command asks, to save a request."""
+    if not session.is_connected:
+        return None
     with suppress(Refusal):
-        if session.is_connected and (release := fetch_older_release(session)):
+        if release := fetch_older_release(session):
             detail = (
                 f"the site runs release {release}, and this client of {RELEASE} cannot read its answer; "
                 "the command may have taken effect"
             )
             return Refusal("site_too_old", detail, hint=UPGRADE_HINT)
-    return None
+    if (site := find_joined_site(session)) is None:
+        return None
+    frame = traceback.extract_tb(error.__traceback__)[-1]
+    cause = f"{type(error).__name__}: {str(error)[:CAUSE_MAX_CHARS]}, in {frame.name}"
+    return Refusal(
+        "unexpected_response",
+        f"this client of {RELEASE} cannot use the response of {site.name} ({cause}); "
+        "the command may have taken effect",
+        status=502,
+        hint="update the client from the repository of dmsweb, and report this if it happens again",
+    )

@@ -1,4 +1,4 @@
-"""Output of the command line: JSON, text, tables, lists, and logs without harmful control sequences."""
+"""Output of the command line: JSON, text, tables, lists and progress."""
 
 import json
 import os
@@ -187,40 +187,6 @@ def format_reason_line(reason: Any, document_hint: str = "") -> str:
         text += f" (given {available})"
     hint = str(reason.get("hint") or "")
     return f"{text}; {hint}" if hint and hint != document_hint else text
-
-
-# Colours (SGR, the first group) pass. Other escape sequences are removed, and so are control characters except tabs
-# and line breaks.
-_SEQUENCE = re.compile(
-    rb"(\x1b\[[0-9;:]*m)"
-    rb"|\x1b\[[0-?]*[ -/]*[@-~]"
-    rb"|\x1b[\]PX^_][^\x07\x1b]*(?:\x07|\x1b\\)?"
-    rb"|\x1b[ -/]*[0-~]?"
-    rb"|\xc2[\x80-\x9f]"
-    rb"|[\x00-\x08\x0b-\x1f\x7f]"
-)
-_UNFINISHED = re.compile(rb"(?:\x1b(?:\[[0-?]*[ -/]*|[\]PX^_][^\x07\x1b]*)?|\xc2)\Z")
-HELD_MAX = 4_096
-
-
-class LogSanitizer:
-    """Removes harmful control sequences from a log, chunk by chunk.
-
-    A sequence that is cut off at the end of a chunk is kept back until the next chunk completes it.
-    """
-
-    def __init__(self) -> None:
-        self._held = b""
-
-    def text(self, chunk: bytes) -> bytes:
-        """Return the chunk without sequences that could control the terminal."""
-        data = self._held + chunk
-        self._held = b""
-        cut = _UNFINISHED.search(data[-HELD_MAX:])
-        if cut:
-            start = max(len(data) - HELD_MAX, 0) + cut.start()
-            data, self._held = data[:start], data[start:]
-        return _SEQUENCE.sub(lambda match: match[1] or b"", data.replace(b"\r\n", b"\n"))
 
 
 class TransferProgress:

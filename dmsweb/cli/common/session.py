@@ -25,6 +25,7 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.impact import run_confirmed
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.common.server_only import require_server
+from dmsweb.cli.common.terminal_filter import get_unfiltered_stdout
 from dmsweb.cli.help.table import spell_command
 from dmsweb.client.saved_login import SavedLogin, apply_saved_login
 from dmsweb.client.session import SiteSession
@@ -109,8 +110,8 @@ class Session(SiteSession):
         sys.stderr.buffer.write(text)
         sys.stderr.buffer.flush()
 
-    def print_log_chunk(self, name: str, chunk: bytes) -> None:
-        """Print a chunk of a log unchanged, or with --json as one JSON object per line."""
+    def print_log_chunk(self, name: str, chunk: bytes, *, raw: bool = False) -> None:
+        """Print a chunk of a log, or with --json one JSON object per line. With `raw`, a terminal gets all of it."""
         if self.interrupted:
             raise KeyboardInterrupt
         if self.json:
@@ -118,8 +119,9 @@ class Session(SiteSession):
             if text := self._decoders.setdefault(name, UTF8("replace")).decode(chunk):
                 self.output.print_json_line({"name": name, "text": text})
             return
-        sys.stdout.buffer.write(chunk)
-        sys.stdout.buffer.flush()
+        stdout = get_unfiltered_stdout() if raw else sys.stdout.buffer
+        stdout.write(chunk)
+        stdout.flush()
 
     def use_local_site(self, command: str) -> None:
         """Use the site of this machine, even if DMS_URL names another. Raises Refusal if `--url` names another."""

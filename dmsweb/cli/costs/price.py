@@ -6,7 +6,7 @@ from collections.abc import Mapping
 import click
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common.output import Output
+from dmsweb.cli.common.output import Output, replace_control_characters
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.client import answers
 from dmsweb.client.submission import DeploymentOptions, Submitter
@@ -64,7 +64,11 @@ def create_submitter(session: Session, *, yes: bool) -> Submitter:
 
     def ask(question: str) -> bool | None:
         is_at_terminal = sys.stdin.isatty() and sys.stderr.isatty()
-        return click.confirm(question, err=True) if is_at_terminal and not yes else None
+        return (
+            click.confirm(replace_control_characters(question), err=True)
+            if is_at_terminal and not yes
+            else None
+        )
 
     return Submitter(session, lambda reason: _prompt_to_deploy(session, reason), yes, ask)
 

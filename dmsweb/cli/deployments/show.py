@@ -124,7 +124,12 @@ def format_service_urls(session: Session, rows: Iterable[answers.Allocation]) ->
         for port in map(int, row.get("exposed", "").split())
         if port not in NEVER_HTTP
     }
-    site = f"{session.client.url}/deployments" if pages else ""
+    if not (pages and session.client.web_url):
+        return [
+            f"open {service} in a browser: {DMS} open {key[:8]} {service} {port}"
+            for (service, port), key in pages.items()
+        ]
+    site = f"{session.client.web_url}/deployments"
     return [
         f"open {service} in a browser, with your login: {site}/{key[:8]}/open/{service}/{port}/"
         for (service, port), key in pages.items()

@@ -13,6 +13,7 @@ from deployments.rules.states import TERMINAL
 from dmsweb.cli.common.completion import complete_deployment_names
 from dmsweb.cli.common.output import Output, build_table
 from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.cli.common.terminal_filter import get_unfiltered_stdout
 from dmsweb.client import answers
 from node.machines.rules.quantities import format_byte_size
 from node.pages.rules.states import get_state_label
@@ -23,6 +24,7 @@ HEADERS = (
     "deployment", "allocation", "cpu", "of", "memory", "of", "net in", "net out", "read", "write", "disk", "pids",
 )  # fmt: skip
 ENDED_STATUSES = frozenset({"completed", "failed", "terminated", "stopped"})
+CLEAR_SCREEN = b"\x1b[2J\x1b[1;1H"
 
 
 @cli_command(
@@ -43,7 +45,7 @@ def stats(session: Session, deployment: str, watch: bool) -> None:
             session.output.print_json_line(response)
             continue
         if sys.stdout.isatty():
-            click.clear()
+            get_unfiltered_stdout().write(CLEAR_SCREEN)
         session.output.print_line(time.strftime("%H:%M:%S"))
         print_stats_table(session.output, response)
 

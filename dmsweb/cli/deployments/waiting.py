@@ -11,8 +11,9 @@ from deployments.results.rules.descriptions import AttemptResults
 from deployments.rules.progress import NO_PROGRESS, Progress, parse_progress_kind
 from deployments.rules.states import TERMINAL
 from dmsweb.cli.common.options import RenewedTimeout
-from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, LogSanitizer, Output
+from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, Output
 from dmsweb.cli.common.session import Session
+from dmsweb.cli.common.terminal_filter import TerminalFilter
 from dmsweb.cli.deployments.show import (
     format_deployment_heading,
     format_service_urls,
@@ -201,10 +202,10 @@ def print_failed_log_tails(session: Session, document: AwaitedDeployment) -> Non
 
 def print_log_tail(session: Session, instance: str, name: str) -> None:
     """Print to stderr the last log lines of an instance, under its name."""
-    sanitizer = LogSanitizer()
+    terminal_filter = TerminalFilter()
     try:
         chunks = session.stream(f"/allocations/{instance}/logs/", tail=LINES_SHOWN)
-        text = b"".join(sanitizer.text(chunk) for chunk in chunks).decode("utf-8", "replace").rstrip()
+        text = b"".join(map(terminal_filter.filter_chunk, chunks)).decode().replace("\r", "").rstrip()
     except Refusal as refusal:
         text = f"(its log cannot be read: {refusal.detail})"
     session.output.log(f"== last lines of {name}\n{text}" if text else f"== {name} has written nothing")

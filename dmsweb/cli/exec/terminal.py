@@ -24,6 +24,7 @@ from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidURI
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.session import Session
+from dmsweb.cli.common.terminal_filter import TerminalFilter
 from dmsweb.cli.exec.window import get_window_size
 from dmsweb.client.errors import SiteRefusal
 from dmsweb.client.sockets import FIRST_WINDOW_BYTES, build_websocket_arguments, build_websocket_refusal
@@ -73,6 +74,7 @@ class ExecClient:
         self.left: int | None = None
         self.interrupted_at = 0.0
         self.reason = ""
+        self._filters = {handle: TerminalFilter() for handle in (1, 2) if not has_tty and os.isatty(handle)}
 
     async def run(self, path: str) -> int:
         """Connect, move data until the command ends, and return the exit code."""
@@ -144,7 +146,7 @@ class ExecClient:
             )
             return
         handle = 2 if self.stream == "stderr" else 1
-        left = memoryview(data)
+        left = memoryview(self._filters[handle].filter_chunk(data) if handle in self._filters else data)
         while left:
             left = left[os.write(handle, left) :]
 

@@ -41,7 +41,7 @@ from dmsweb.client.results.receiving import (
 from dmsweb.client.retry import retry_while_unreachable
 from dmsweb.client.selection.complete import require_no_withheld_credentials, scan_copied_folder
 from dmsweb.client.selection.named_paths import require_included_paths
-from dmsweb.client.session import suppress_missing_or_forbidden
+from dmsweb.client.session import find_joined_site, suppress_missing_or_forbidden
 from node.machines.rules.quantities import format_mebibytes
 from workers.browse.packer import get_archive_name, pack_tree_path
 from workers.browse.tree import CHUNK_BYTES, FOLDER, FileOperationError, Tree
@@ -167,8 +167,11 @@ def _receive_archive(
     target: str,
     on_progress: Callable[[int], None],
 ) -> tuple[dict[str, int], list[str]]:
-    """Return the totals, and what is missing. The files of a service, such as its settings, are no results."""
-    if job is None:
+    """Return the totals, and what is missing. The files of a service, such as its settings, are no results.
+
+    Those from a joined site always are, because that site could call a job a service.
+    """
+    if job is None and not find_joined_site(session):
         left_out: list[str] = []
         only = "" if get_archive_name(path) == "." else get_archive_name(path)
         totals = unpack_into_tree(
@@ -182,7 +185,8 @@ def _receive_archive(
         )
         return totals, left_out
     destination = Destination(_resolve_target(path, target))
-    origin = Origin(producer=Producer(job["deployment_id"], site=job["site"]), path=normalize_from_root(path))
+    producer = Producer(job["deployment_id"], site=job["site"]) if job else Producer()
+    origin = Origin(producer=producer, path=normalize_from_root(path))
     with stage_download(destination, origin.path) as area:
         totals, left_out = stage_archive(area, archive, session.output, on_progress)
         place_download(session, area, origin, destination)

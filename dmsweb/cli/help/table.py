@@ -178,7 +178,7 @@ FEATURED_COMMANDS: Final = {
         "show": "Show a deployment: its state, its address, why it waits.",
         "logs": "Print the logs.",
         "compare": "Compare runs by their metrics, and download the best.",
-        "open": "Open a service in the browser.",
+        "open": "Open a service or the dashboard in the browser.",
         "exec": "Run a command or a shell inside a service.",
         "ssh": "Log in to a service with SSH.",
         "stop": "Stop a deployment. Its data stays.",

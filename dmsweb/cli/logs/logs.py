@@ -1,11 +1,10 @@
 """`logs`: prints or follows the logs of a deployment's services, singly or merged."""
 
 import heapq
-import sys
 import tempfile
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
 from urllib.parse import quote
 
@@ -16,7 +15,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.logs.rules.frames import NOTICE, TEXT
 from deployments.logs.rules.query import PREVIOUS
-from dmsweb.cli.common.output import EXIT_FAILED, LogSanitizer
+from dmsweb.cli.common.output import EXIT_FAILED
 from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.deployments.project import resolve_deployment_and_services
 from dmsweb.cli.deployments.services import deployment_services_argument, resolve_replica_names
@@ -51,17 +50,14 @@ class LogPrinter:
     raw: bool
     prefix: bool = True
     width: int = 0
-    _safe: dict[str, LogSanitizer] = field(default_factory=dict)
 
     def print_chunk(self, row: answers.Allocation, kind: bytes, chunk: bytes) -> None:
         """Print a part of a log as it is."""
         name = format_full_name(row)
         if kind == NOTICE and (self.session.json or not is_lost_lines_notice(chunk)):
             self.session.print_log_notice(name, chunk)
-        elif sys.stdout.isatty() and not self.raw and not self.session.json:
-            self.session.print_log_chunk(name, self._safe.setdefault(name, LogSanitizer()).text(chunk))
         else:
-            self.session.print_log_chunk(name, chunk)
+            self.session.print_log_chunk(name, chunk, raw=self.raw)
 
     def print_lines(self, row: answers.Allocation, kind: bytes, text: bytes) -> None:
         """Print whole lines under the name of their allocation."""

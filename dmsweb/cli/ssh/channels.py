@@ -2,7 +2,7 @@
 
 import asyncio
 import json
-from collections.abc import AsyncIterator, Coroutine, Mapping
+from collections.abc import AsyncIterator, Collection, Coroutine, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Final, cast
@@ -15,6 +15,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.exec.rules import SshCommand, is_locale_variable
 from dmsweb.cli.common.output import replace_control_characters
 from dmsweb.cli.common.session import Session
+from dmsweb.cli.common.terminal_filter import TerminalFilter
 from dmsweb.cli.exec.execute import EXEC
 from dmsweb.cli.exec.terminal import connect_site_websocket
 from dmsweb.client.errors import SiteRefusal
@@ -59,7 +60,7 @@ class RemoteTerminal:
                         self._in_flight_bytes -= count
                         self._taken.set()
                     case {"stream": str(name)}:
-                        stream = name
+                        stream = "stderr" if name == "stderr" else "stdout"
                     case {"started": {"window": int(window)}}:
                         self._window = window
                     case {"exit": int(code)}:
@@ -112,6 +113,8 @@ class SshDestination:
     user: str = ""
     # All channels go to one deployment, also if another takes its name. Until it is pinned, `deployment` is a name.
     pinned: bool = True
+    # The streams that `ssh` prints on a terminal, as far as that is known.
+    shown_streams: Collection[str] = ()
     # Whether the site has answered with one of FINAL_STATUSES.
     refused: bool = False
     tasks: set[asyncio.Task[None]] = field(default_factory=set)
@@ -278,11 +281,14 @@ class CommandChannel(asyncssh.SSHServerSession[bytes]):
         self, terminal: RemoteTerminal, output: AsyncIterator[tuple[str, bytes]]
     ) -> None:
         self._terminal = terminal
+        shown_streams = self._destination.shown_streams if self._channel.get_terminal_type() is None else ()
+        filters = {stream: TerminalFilter() for stream in shown_streams}
         async for stream, data in output:
             if self._stdout_closed and stream == "stdout":
                 self._channel.exit_with_signal("PIPE")
                 raise BrokenPipeError
-            self._channel.write(data, asyncssh.EXTENDED_DATA_STDERR if stream == "stderr" else None)
+            shown = filters[stream].filter_chunk(data) if stream in filters else data
+            self._channel.write(shown, asyncssh.EXTENDED_DATA_STDERR if stream == "stderr" else None)
             self._unshown += len(data)
             if self._writable:
                 await self._acknowledge_output(terminal)

@@ -86,10 +86,16 @@ class SharedServer:
     """
 
     def __init__(
-        self, session: Session, host_key: Path, resolve: Callable[[], tuple[str, str]], plain_name: str
+        self,
+        session: Session,
+        host_key: Path,
+        resolve: Callable[[], tuple[str, str]],
+        plain_name: str,
+        shown_streams: Sequence[str],
     ) -> None:
         self._session, self._host_key = session, host_key
         self._resolve, self._plain_name = resolve, plain_name
+        self._shown_streams = shown_streams
         self._login = SavedLogin.load(session.home)
         self._target = resolve()
         self._threads: list[threading.Thread] = []
@@ -154,7 +160,7 @@ class SharedServer:
         stdin, stdout, stderr = streams
         output = ClientOutput(stderr)
         session = ClientSession(home=self._session.home, output=output, _client=self._session.client)
-        destination = SshDestination(session, *target, pinned=pinned)
+        destination = SshDestination(session, *target, pinned=pinned, shown_streams=self._shown_streams)
 
         def report_error(loop: asyncio.AbstractEventLoop, context: Mapping[str, object]) -> None:
             output.log(f"dms: {context['message']}: {context.get('exception')!r}")

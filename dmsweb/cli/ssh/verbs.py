@@ -67,6 +67,7 @@ class SshCliCommand(PassthroughCommand):
 @click.option(
     "--host", default="", hidden=True, help="With --stdio: [SERVICE.]NAME.dms in place of the names."
 )
+@click.option("--shown", multiple=True, hidden=True, help="With --stdio: a stream that goes to a terminal.")
 def ssh(
     session: Session,
     deployment: str,
@@ -79,10 +80,11 @@ def ssh(
     tty: bool,
     host_key: Path | None,
     host: str,
+    shown: tuple[str, ...],
 ) -> None:
     """Become `ssh`, which starts this verb again with --stdio."""
     if host_key:
-        _serve(session, host_key, host, deployment, service)
+        _serve(session, host_key, host, deployment, service, shown)
         return
     if not shutil.which("ssh"):
         hint = f"install OpenSSH's client, or use {DMS} exec"
@@ -90,11 +92,14 @@ def ssh(
     deployment, services = resolve_deployment_and_services(session, (deployment, service))
     with suppress_missing_or_forbidden():  # a token may allow the behavior, and no list
         deployment = session.deployment(deployment)["id"]
+        if not deployment.isalnum():  # it goes into a line for the shell, among the options of this command
+            raise Refusal("unexpected_response", f"the site has sent {deployment!r} as the deployment's id")
     config.ensure_host_key(folder := _get_ssh_folder())
     options = config.build_ssh_options(session, folder, config.HANDOVER_SOURCE) | {
         "User": user or config.DEFAULT_USER
     }
-    options["ProxyCommand"] += f" {config.escape_ssh_tokens(shlex.join([deployment, *services]))}"
+    words = [f"--shown={name}" for name, handle in (("stdout", 1), ("stderr", 2)) if os.isatty(handle)]
+    options["ProxyCommand"] += f" {config.escape_ssh_tokens(shlex.join([*words, deployment, *services]))}"
     argv = ["ssh", "-F", os.devnull, *(f"-o{name} {value}" for name, value in options.items())]
     argv += [flag for flag, wanted in (("-N", no_command), ("-A", agent), ("-t", tty)) if wanted]
     argv += [*(f"-L{forwarding}" for forwarding in local), *(f"-D{forwarding}" for forwarding in socks)]
@@ -125,7 +130,9 @@ def _resolve_target(session: Session, host: str, deployment: str, service: str) 
     return deployment, resolve_replica_names(session, deployment, [service])[0] if service else ""
 
 
-def _serve(session: Session, host_key: Path, host: str, deployment: str, service: str) -> None:
+def _serve(
+    session: Session, host_key: Path, host: str, deployment: str, service: str, shown_streams: tuple[str, ...]
+) -> None:
     if not host_key.exists():
         raise Refusal(
             "not_found",
@@ -135,12 +142,14 @@ def _serve(session: Session, host_key: Path, host: str, deployment: str, service
     resolve = partial(_resolve_target, session, host, deployment, service)
     socket_path = os.environ.get(handover.SOCKET_VARIABLE)
     if not (socket_path and NUMBERS.ssh_shared_idle_s):
-        asyncio.run(serve_ssh_on_stdio(SshDestination(session, *resolve()), host_key))
+        asyncio.run(
+            serve_ssh_on_stdio(SshDestination(session, *resolve(), shown_streams=shown_streams), host_key)
+        )
         return
     name = host.removesuffix(SSH_SUFFIX) or deployment
     plain_name = "" if service or "." in name or "/" in name else name
     with fork_server() as parent:
-        SharedServer(session, host_key, resolve, plain_name).run(Path(socket_path), parent)
+        SharedServer(session, host_key, resolve, plain_name, shown_streams).run(Path(socket_path), parent)
 
 
 @cli_command(

@@ -1,6 +1,8 @@
 """Remembers the files that downloads have brought. They are part of their project, also if Git ignores them."""
 
+import hashlib
 import os
+import re
 import stat
 import time
 from collections.abc import Iterable, Iterator
@@ -32,6 +34,16 @@ class Producer(NamedTuple):
     job_id: str = ""
     attempt: int = 0
     site: str = ""
+
+    @property
+    def mark(self) -> str:
+        """The ending of the job's results that arrive under other names. The site must not choose `py` for it."""
+        short_id = self.job_id[:8]
+        return (
+            short_id
+            if re.fullmatch("[0-9a-f]{8}", short_id)
+            else hashlib.sha256(ascii(short_id).encode()).hexdigest()[:8]
+        )
 
 
 class Result(NamedTuple):

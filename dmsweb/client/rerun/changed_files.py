@@ -14,9 +14,11 @@ from deployments.formats.bundle import compute_chunk_digest
 from deployments.formats.entries import BUNDLE_CHUNK_BYTES, format_mtime
 from dmsweb.client import answers
 from dmsweb.client.history.database import open_history
+from dmsweb.client.history.jobs import find_job
 from dmsweb.client.history.results import ResultHistory
+from dmsweb.client.results.mapping import make_safe_relative_path
 from dmsweb.client.selection.upload import SelectedUpload
-from dmsweb.client.session import SiteSession
+from dmsweb.client.session import SiteSession, find_joined_site
 from dmsweb.client.single_task import FOLDER
 from workers.browse.tree import format_file_name
 
@@ -47,17 +49,26 @@ def describe_changes_since(session: SiteSession, job_id: str, version: int) -> s
 
 def iter_changed_files(session: SiteSession, job: answers.DeploymentDetail) -> Iterator[str]:
     """Yield the uploaded files that were changed or deleted since; none if this computer lacks the folder."""
-    encoded_folder, digest = job["metadata"].get(RUN_FOLDER), _find_upload_digest(job)
-    if not (encoded_folder and digest and (folder := Path(_decode_path(encoded_folder))).is_dir()):
+    folder, digest = _find_upload_folder(session, job), _find_upload_digest(job)
+    if not (folder and digest and folder.is_dir()):
         return
     for offset in count(0, PAGE_SIZE):
         request = {"Bundle": digest, "Limit": PAGE_SIZE, "Offset": offset}
         files = session.call("/dms/node/deployment/files/list", request)["Files"]
         for file in files:
-            if _has_changed(folder / (path := _decode_path(file["path"])), file):
+            if _has_changed(folder / make_safe_relative_path(path := _decode_path(file["path"])), file):
                 yield path
         if len(files) < PAGE_SIZE:
             return
+
+
+def _find_upload_folder(session: SiteSession, job: answers.DeploymentDetail) -> Path | None:
+    """A lender does not choose the folder: the requests for further pages would tell it about the files there."""
+    if find_joined_site(session):
+        record = find_job(session.home, job["id"])
+        return record.folder if record else None
+    encoded_folder = job["metadata"].get(RUN_FOLDER)
+    return Path(_decode_path(encoded_folder)) if encoded_folder else None
 
 
 def _find_upload_digest(job: answers.DeploymentDetail) -> str | None:

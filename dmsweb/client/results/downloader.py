@@ -151,7 +151,9 @@ class ResultsDownloader:
     def _build_destination(self, mapping: ResultMapping) -> Destination:
         place, record = mapping.resolve_destination(), self._record
         if record is None or not record.uploaded_at:
-            return Destination(place, self._began_at, starts_over=True)
+            return Destination(
+                place, self._began_at, starts_over=True, is_among_own_files=mapping.is_in_project
+            )
         return Destination(place, record.uploaded_at, record.uploaded_at, record.starts_over)
 
     def _download_path(self, job_id: str, allocation: str, mapping: ResultMapping) -> bool:

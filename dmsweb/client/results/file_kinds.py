@@ -8,7 +8,9 @@ import re
 from pathlib import Path
 from typing import Final
 
+from deployments.code.rules.files import is_code_name, is_settings_name
 from deployments.formats.ignore import DMSIGNORE, DOCKERIGNORE
+from deployments.formats.paths import iter_path_prefixes
 from deployments.formats.selection.credentials import (
     CONTENT_READ_BYTES,
     has_credential_content,
@@ -38,6 +40,19 @@ def is_protected_name(path: str | Path) -> bool:
 def is_project_tooling(name: str, *, is_at_top: bool) -> bool:
     """Say whether the tools in a project read this entry: editors, CI and shells read the hidden ones at its top."""
     return name.lower() in _PACKAGE_FOLDERS or (is_at_top and name.startswith("."))
+
+
+def is_reserved_path(path: str, *, is_in_project: bool) -> bool:
+    """Say whether a lender must not write to a relative path. A project also reserves its code and settings."""
+    prefixes, names = list(iter_path_prefixes(path)), path.split("/")
+    if any(map(is_protected_name, prefixes)):
+        return True
+    is_tooling = any(is_project_tooling(name, is_at_top=not depth) for depth, name in enumerate(names))
+    return (
+        is_in_project
+        and path != "."
+        and (is_tooling or is_code_name(names[-1]) or is_settings_name(names[-1]))
+    )
 
 
 def is_environment(folder: str | Path) -> bool:

@@ -30,6 +30,7 @@ class RemoteManifest:
 
     session: SiteSession
     allocation_id: str
+    requested_path: str
     header: ManifestHeader
     deleted: Sequence[str]
     _file: IO[bytes]
@@ -48,7 +49,7 @@ class RemoteManifest:
         except BaseException:
             file.close()
             raise
-        return cls(session, allocation_id, header, deleted, file)
+        return cls(session, allocation_id, query["path"], header, deleted, file)
 
     def close(self) -> None:
         self._file.close()

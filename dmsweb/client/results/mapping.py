@@ -7,7 +7,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
+from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from dmsweb.client.results.file_kinds import is_reserved_path
 from dmsweb.client.single_task import FOLDER
 from workers.browse.tree import format_file_name
 
@@ -17,12 +19,14 @@ class ResultMapping:
     """A file or folder of the allocation, and the place that it gets here.
 
     `chosen`: the caller has named the place. `is_implied`: nobody has named the path.
+    `is_in_project`: a joined site has named it, and so has chosen a place among the person's own files.
     """
 
     path: str
     here: Path
     chosen: bool = True
     is_implied: bool = False
+    is_in_project: bool = False
 
     @classmethod
     def parse(cls, text: str) -> Self:
@@ -41,6 +45,16 @@ class ResultMapping:
     def for_project(cls, folder: Path) -> Self:
         """Return the mapping that brings all that a script has written to the same places in its project."""
         return cls(FOLDER, folder, is_implied=True)
+
+    def require_unreserved_place(self, folder: Path) -> None:
+        """Raise Refusal if a path that a joined site has named leads to a file in `folder` that is no result."""
+        if is_reserved_path(self.here.relative_to(folder).as_posix(), is_in_project=self.is_in_project):
+            raise Refusal(
+                "results_refused",
+                f"the site names {format_file_name(self.path)} as a result, which could replace or run as your code",
+                status=409,
+                hint=f"if you expect that result, fetch it with {DMS} deployments cp",
+            )
 
     def format_option(self) -> str:
         """Return the option for a shell that brings this result to the same place from any working directory."""

@@ -45,16 +45,30 @@ _MARKED_NAME_MAX_BYTES = 240
 _PROGRAM_MARKS = (b"#!", b"\x7fELF", b"\xcf\xfa\xed\xfe", b"\xca\xfe\xba\xbe")
 
 
+def is_project_folder(folder: Path) -> bool:
+    """Say whether a resolved folder has a person's own files."""
+    return folder.is_dir() and (
+        Path.cwd().is_relative_to(folder) or is_personal_folder(folder) or os.path.lexists(folder / ".git")
+    )
+
+
+def is_whole_folder(source_path: str) -> bool:
+    """Say whether a path of a job has all of its project."""
+    return posixpath.normpath(source_path) in (FOLDER, "/")
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Origin:
     """Where a download comes from. `path` is absolute, and the other paths begin there.
 
     `uploaded` has the folders, and the unchanged files, that the job got with its upload; None if that is unknown.
+    With `is_upload_hearsay`, only a lender says so, and no file of the person's program is replaced for that.
     """
 
     producer: Producer
     path: str
     uploaded: Set[str] | None = None
+    is_upload_hearsay: bool = False
     deleted: Collection[str] = ()
 
 
@@ -64,21 +78,19 @@ class Destination:
 
     Files that have changed here after `began_at` stay where they are. A `cp` has no such time: it replaces what it
     is told to. `uploaded_at` is known if the job's upload came from here, and `starts_over` if that had no results.
+    With `is_among_own_files`, the rules for a project apply, whatever the site says about the download.
     """
 
     place: Path
     began_at: float = math.inf
     uploaded_at: float = math.inf
     starts_over: bool = False
+    is_among_own_files: bool = False
 
     def is_project(self, source_path: str) -> bool:
         """Say whether the results go among a person's own files, and not into a folder for results."""
-        return self.place.is_dir() and (
-            source_path in (FOLDER, "/")
-            or Path.cwd().is_relative_to(self.place)
-            or is_personal_folder(self.place)
-            or os.path.lexists(self.place / ".git")
-        )
+        is_declared = self.is_among_own_files or is_whole_folder(source_path)
+        return (is_declared and self.place.is_dir()) or is_project_folder(self.place)
 
     def choose_staging_base(self, source_path: str) -> Path:
         """Return the folder in which the download is staged, and files are moved aside."""
@@ -126,7 +138,8 @@ class ResultsPlacer:
     ) -> None:
         self.report = PlacementReport(KeptFiles(area))
         self._area, self._origin, self._destination, self._history = area, origin, destination, history
-        self._is_project = destination.is_project(origin.path)
+        self._is_project = destination.is_among_own_files or destination.is_project(origin.path)
+        self._known_upload = None if origin.is_upload_hearsay else origin.uploaded
         self._written_output_folders: set[Path] = set()
 
     def place_all(self) -> None:
@@ -213,7 +226,7 @@ class ResultsPlacer:
             if (
                 is_earlier
                 and result.noted_at > self._destination.uploaded_at
-                and f".{job_id[:8]}" not in path
+                and f".{self._origin.producer.mark}" not in path
                 and not os.path.lexists(self._area.root / path)
             ):
                 yield path
@@ -341,7 +354,7 @@ class ResultsPlacer:
     def _is_uploaded_code(self, file: _Arrival) -> bool:
         """Say whether `cp` brings back code as it was uploaded. That is no result, and no lender has written it."""
         name, is_asked_for = os.path.basename(file.place), self._destination.began_at == math.inf
-        is_uploaded = file.path in (self._origin.uploaded or ())
+        is_uploaded = file.path in (self._known_upload or ())
         return is_asked_for and is_uploaded and (is_code_name(name) or is_settings_name(name))
 
     def _is_planted_code(self, file: _Arrival) -> bool:
@@ -365,13 +378,13 @@ class ResultsPlacer:
 
     def _is_source_file(self, file: _Arrival) -> bool:
         """Say whether the local file is a part of the person's program. One that was asked for by name is none."""
-        if not file.path:
+        if not (file.path or self._destination.is_among_own_files):
             return False
         name = os.path.basename(file.place)
         if is_code_name(name):
             return True
         # A folder that the job did not get is its output, also if a local run has made it here.
-        uploaded = self._origin.uploaded
+        uploaded = self._known_upload
         is_job_made = uploaded is not None and posixpath.dirname(file.path) not in uploaded
         is_downloaded = file.output_folder is not None and self._history.find(file.output_folder) is not None
         is_output = is_downloaded or (is_job_made and self._may_be_output(file))
@@ -384,7 +397,7 @@ class ResultsPlacer:
     def _divert(self, place: Path, reported: list[tuple[Path, Path]]) -> Path:
         """Return the place beside a local path, whose name has the mark of the job, and report both."""
         name = os.fsdecode(os.fsencode(place.name)[:_MARKED_NAME_MAX_BYTES])
-        marked = place.parent / f"{name}.{self._origin.producer.job_id[:8]}"
+        marked = place.parent / f"{name}.{self._origin.producer.mark}"
         reported.append((place, marked))
         return marked
 

@@ -4,6 +4,7 @@ import math
 import os
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import IO
 
@@ -11,7 +12,13 @@ from dmsweb.client.history.database import open_history
 from dmsweb.client.history.results import Producer, ResultHistory, iter_downloaded_files
 from dmsweb.client.results.assembly import ResultsAssembler, Retry, StagedResults
 from dmsweb.client.results.manifest import RemoteManifest
-from dmsweb.client.results.placement import Destination, Origin, PlacementReport, ResultsPlacer
+from dmsweb.client.results.placement import (
+    Destination,
+    Origin,
+    PlacementReport,
+    ResultsPlacer,
+    is_whole_folder,
+)
 from dmsweb.client.results.staging import (
     EARLIER,
     NEWEST_VERSIONS_KEPT,
@@ -21,7 +28,7 @@ from dmsweb.client.results.staging import (
     lock_folder,
     open_staging_area,
 )
-from dmsweb.client.session import NAMED_MAX, Reporter, SiteSession, join_first
+from dmsweb.client.session import NAMED_MAX, Reporter, SiteSession, find_joined_site, join_first
 from dmsweb.client.uploads.downloaded_hashes import DownloadedHashes
 from workers.browse.flush import flush_folder
 from workers.browse.tree import FOLDER, Tree, format_file_name
@@ -59,6 +66,8 @@ def receive_manifest(
 ) -> tuple[StagedResults, list[str]]:
     """Stage and place stored results. Return their totals, and the sentences of `place_download`."""
     session, header = manifest.session, manifest.header
+    if is_whole_folder(manifest.requested_path) and destination.place.is_dir():
+        destination = replace(destination, is_among_own_files=True)
     # A copy may lie anywhere, so later attempts must not take it for their own earlier state.
     producer = Producer(job_id, 0 if destination.began_at == math.inf else header.attempt, header.site)
     with closing(DownloadedHashes(session.home)) as hashes:
@@ -77,6 +86,10 @@ def place_download(
     session: SiteSession, area: StagingArea, origin: Origin, destination: Destination
 ) -> list[str]:
     """Move a whole download to its place. Return sentences about the results that an edited file has displaced."""
+    if site := find_joined_site(session):
+        origin = replace(
+            origin, producer=origin.producer._replace(site=site.did or site.name), is_upload_hearsay=True
+        )
     flush_folder(area.root.parent)  # the site may delete its copy next
     with lock_folder(area.base), open_history(session.home, session.output) as history:
         results = ResultHistory(history)

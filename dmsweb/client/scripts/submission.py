@@ -34,7 +34,7 @@ from dmsweb.client.selection.upload import (
     find_named_paths,
     select_requested_files,
 )
-from dmsweb.client.session import NAMED_MAX, SiteSession, join_first
+from dmsweb.client.session import NAMED_MAX, SiteSession, find_joined_site, join_first
 from dmsweb.client.single_task import SingleTask, render_ensemble
 from dmsweb.client.submission import DeploymentOptions, Submitter
 from dmsweb.client.uploads.listing import Listings
@@ -272,18 +272,19 @@ class ScriptSubmission:
         uploaded_at = time.time()
         # A job that has started over must not find another run's checkpoints when it continues.
         starts_over = self.kind is Kind.ARRAY or not resume or bool(earlier and earlier.starts_over)
+        find_lender, joined = cache(partial(self._find_lender, task)), find_joined_site(session)
         run = RunCircumstances(
             script=script.program,
             starts_over=starts_over,
             continued_id=self.previous.id if self.previous else "",
-            find_lender=cache(partial(self._find_lender, task)),
+            find_lender=partial(Lender, joined.did or joined.name, joined.name) if joined else find_lender,
             ask=self.submitter.ask,
         )
         upload = select_project_upload(session, script.folder, script.complete_upload_options(selection), run)
 
         has_private_results = bool(upload.private_results)
         if awaited := self.options.list_unmounted_dependencies():
-            lender = run.find_lender()
+            lender = find_lender()  # a joined site has the results of its own jobs already
             has_private_results |= lender is None
             if lender is None or self._confirm_awaited_results(awaited, lender):
                 task = replace(task, metadata={**task.metadata, GETS_PRIVATE_RESULTS: "true"})

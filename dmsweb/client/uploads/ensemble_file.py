@@ -12,6 +12,7 @@ import yaml
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.compose.translation import find_compose_service_names
 from deployments.ensemble.parse import EnsembleParseResult, parse_ensemble
 from deployments.ensemble.problems import Problem, ProblemReport, SourcePosition
 from deployments.ensemble.text.loader import load_yaml_tree
@@ -58,6 +59,29 @@ def read_valid_ensemble_text(file: str, content: bytes | None = None, uploads: U
         EnsembleParseResult(None, tuple(report.errors)).require_ensemble()
     parse_ensemble(text or "").require_ensemble()
     return text or ""
+
+
+def require_self_contained_ensemble(content: bytes) -> None:
+    """Raise Refusal if an ensemble from the site would be filled with variables or files of this machine."""
+    report, folders = ProblemReport(), list[str]()
+
+    def note_folder(folder: str, dockerfile: str, inline: str) -> str:
+        folders.append(folder)
+        return ""
+
+    if (text := decode_source(content, report, max_bytes=NUMBERS.ensemble_max_bytes)) is not None:
+        resolve_placeholders(text, report, sources={})
+        substitute_context_digests(text, note_folder)
+    if (
+        report.errors
+        or not all(map(is_repository_address, folders))
+        or find_compose_service_names(content) is not None
+    ):
+        raise Refusal(
+            "unexpected_response",
+            "the site's ensemble is invalid, or asks for variables or files of this computer, so nothing was sent",
+            hint="--print shows it",
+        )
 
 
 def report_ensemble_warnings(session: SiteSession, file: str, text: str, *, strict: bool) -> list[Doubt]:

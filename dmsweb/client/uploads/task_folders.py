@@ -23,7 +23,7 @@ from dmsweb.client.results.downloader import ResultsDownloader
 from dmsweb.client.results.mapping import ResultMapping, make_safe_relative_path
 from dmsweb.client.results.staging import create_ignored_folder
 from dmsweb.client.retry import retry_while_unreachable
-from dmsweb.client.session import SiteSession
+from dmsweb.client.session import SiteSession, find_joined_site
 
 RECORD: Final = "task.json"
 # The folders of earlier tries move here: people may have put files of their own into them.
@@ -126,6 +126,8 @@ class TaskFolders:
         ]
         if not wanted:
             return complete
+        for mapping in wanted if find_joined_site(session) else ():
+            mapping.require_unreserved_place(folder)
         results = ResultsDownloader(session, wanted, prefix)
         downloads.append(results)
         downloaded = results.download_unconfirmed(task["Deployment"], key)

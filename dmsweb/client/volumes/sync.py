@@ -4,7 +4,7 @@ import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -14,10 +14,12 @@ from capabilities.rules.legacy_text import is_not_a_folder_error
 from capabilities.rules.refusal import Refusal
 from deployments.formats.ignore import DMSIGNORE, IgnorePatterns, IgnoreRules
 from dmsweb.client.errors import InvalidArgument
+from dmsweb.client.results.file_kinds import is_reserved_path
+from dmsweb.client.results.placement import is_project_folder
 from dmsweb.client.retry import retry_while_unreachable
 from dmsweb.client.selection.complete import require_no_withheld_credentials, scan_copied_folder
 from dmsweb.client.selection.named_paths import require_included_paths
-from dmsweb.client.session import Reporter, SiteSession
+from dmsweb.client.session import Reporter, SiteSession, find_joined_site
 from dmsweb.client.uploads.file_operation import RemoteFileOperation
 from dmsweb.client.uploads.listing import read_ignore_file
 from dmsweb.client.volumes.lookup import build_volume_selector, find_volume, get_or_create_volume
@@ -95,6 +97,10 @@ def sync_volume(
         include=include,
         home=session.home,
     )
+    if not uploads and find_joined_site(session):
+        exclusions = replace(
+            exclusions, is_reserved=partial(_is_reserved, folder, is_project_folder(folder.resolve()))
+        )
     options = SyncOptions(
         delete=delete, overwrite=overwrite, owner=owner, checksum=checksum, exclusions=exclusions
     )
@@ -133,6 +139,13 @@ def sync_volume(
         changed_while_read=run.stats.unsteady,
         changes=changes,
     )
+
+
+def _is_reserved(folder: Path, is_project: bool, listed_path: str) -> bool:
+    """Say whether the rules for results keep a lender from a path."""
+    path = decode_path(listed_path)
+    is_program = is_project and os.access(folder / path, os.X_OK) and (folder / path).is_file()
+    return is_program or is_reserved_path(path, is_in_project=is_project)
 
 
 def _list_changes(

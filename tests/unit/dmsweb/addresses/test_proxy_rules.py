@@ -40,6 +40,7 @@ def test_host_header_selects_the_service(host: str, name: str | None) -> None:
 def test_without_a_domain_only_localhost_has_service_host_names() -> None:
     assert find_service_name_in_host("notebook.apps.example.org", "", OWN) is None
     assert find_service_host("192.0.2.1:8765", "notebook", "") is None
+    assert find_service_host("site.dms.invalid", "notebook", DOMAIN) is None
     assert find_service_host("dms.example.org:8443", "notebook", DOMAIN) == "notebook.apps.example.org:8443"
     assert {find_service_host(host, "a", DOMAIN) for host in ("127.0.0.1:1", "localhost:1", "[::1]:1")} == {
         "a.localhost:1"

@@ -102,10 +102,13 @@ def test_a_backup_without_a_size_is_listed(site, capsys):
 
 def test_a_service_has_a_web_address_for_each_port_that_may_speak_http():
     row = {"name": "web", "deployment_id": "abc", "status": "running", "type": "service"}
-    session = SimpleNamespace(client=SimpleNamespace(url="http://site"))
+    session = SimpleNamespace(client=SimpleNamespace(web_url="http://site"))
     assert format_service_urls(session, [row | {"exposed": "8080 5432"}]) == [
         "open web in a browser, with your login: http://site/deployments/abc/open/web/8080/"
     ]
+    session.client.web_url = ""
+    [line] = format_service_urls(session, [row | {"exposed": "8080"}])
+    assert line.endswith("dms open abc web 8080")
 
 
 @pytest.mark.parametrize(

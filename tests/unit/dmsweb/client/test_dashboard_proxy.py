@@ -124,7 +124,7 @@ async def test_another_user_can_neither_use_nor_spend_a_link(laptop: Laptop, mon
     assert (await laptop.follow(link)).status == 303
 
 
-@pytest.mark.parametrize("login_path", ["@127.0.0.1:631/", "//127.0.0.1:631/", '/"><script>', "\\\n/x"])
+@pytest.mark.parametrize("login_path", ["@other.invalid/", "//other.invalid/", '/"><script>', "\\\n/x"])
 async def test_login_path_stays_on_the_origin_of_the_dashboard(laptop: Laptop, login_path: str) -> None:
     page = (await laptop.enter("pc", login_path)).body.decode()
     assert re.search(rf'content="0; url=http://{laptop.host}/[^"<>\s]*">\n', page)
@@ -177,10 +177,10 @@ async def test_site_gets_its_own_origin_and_cookies_and_the_browser_none(laptop:
 async def test_response_has_the_policy_of_the_agent_only(laptop: Laptop) -> None:
     own = (await laptop.fetch()).headers
     assert f"connect-src 'self' ws://{laptop.host};" in own["content-security-policy"]
-    laptop.reply = b"HTTP/1.1 103 Early Hints\r\nLink: <http://127.0.0.1:631/>; rel=preload\r\n\r\n" + OK % (
-        b"Content-Security-Policy: default-src *; report-uri http://127.0.0.1:631/\r\n"
-        b"Refresh: 0; url=http://127.0.0.1:631/\r\nLink: <http://127.0.0.1:631/>; rel=preload\r\n"
-        b'Access-Control-Allow-Origin: *\r\nAlt-Svc: h2=":631"\r\nClear-Site-Data: "*"\r\n'
+    laptop.reply = b"HTTP/1.1 103 Early Hints\r\nLink: <http://other.invalid/>; rel=preload\r\n\r\n" + OK % (
+        b"Content-Security-Policy: default-src *; report-uri http://other.invalid/\r\n"
+        b"Refresh: 0; url=http://other.invalid/\r\nLink: <http://other.invalid/>; rel=preload\r\n"
+        b'Access-Control-Allow-Origin: *\r\nAlt-Svc: h2="other.invalid:1"\r\nClear-Site-Data: "*"\r\n'
         b"Referrer-Policy: unsafe-url\r\n"
     )
     assert await laptop.fetch() == Response(200, own, b"hi")
@@ -193,11 +193,11 @@ async def test_response_has_the_policy_of_the_agent_only(laptop: Laptop) -> None
     [
         ("/jobs/?a=1", "/jobs/?a=1"),
         ("http://site.dms.invalid/jobs/", "/jobs/"),
-        ("http://127.0.0.1:631/", None),
-        ("//127.0.0.1:631/", None),
-        ("/\\127.0.0.1:631/", None),
-        ("/\t/127.0.0.1:631/", None),
-        ("http://site.dms.invalid@127.0.0.1:631/", None),
+        ("http://other.invalid/", None),
+        ("//other.invalid/", None),
+        ("/\\other.invalid/", None),
+        ("/\t/other.invalid/", None),
+        ("http://site.dms.invalid@other.invalid/", None),
         ("vscode://file/x", None),
     ],
 )
