@@ -15,6 +15,7 @@ class DeploymentsConfig(AppConfig):
         from capabilities.rules.statements import register_statements
         from deployments.consent.services import accept_site
         from deployments.engine.advance import on_resources_freed
+        from deployments.guests.services import stop_guest_work
         from deployments.monitoring import tracing
         from deployments.monitoring.prometheus import collect_deployment_metrics
         from deployments.needs.commands import register_watches
@@ -23,6 +24,7 @@ class DeploymentsConfig(AppConfig):
         from deployments.results.release import remember_former_addresses
         from node.actors.registry import load_behaviors
         from node.actors.rules.inboxes import ROUTES
+        from node.guests.signals import guest_agreement_ended
         from node.machines.signals import capacity_freed
         from node.models import Peer
         from node.peers.signals import agreement_ended_there, agreement_made
@@ -40,4 +42,5 @@ class DeploymentsConfig(AppConfig):
         capacity_freed.connect(on_resources_freed, dispatch_uid="deployments.on_freed")
         agreement_made.connect(accept_site, dispatch_uid="deployments.on_agreement_made")
         agreement_ended_there.connect(end_work_with_site, dispatch_uid="deployments.on_agreement_ended")
+        guest_agreement_ended.connect(stop_guest_work, dispatch_uid="deployments.on_guest_agreement_ended")
         pre_delete.connect(remember_former_addresses, sender=Peer, dispatch_uid="deployments.on_peer_deleted")

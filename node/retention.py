@@ -46,7 +46,9 @@ RULES: list[RetentionRule] = [
         per="kind",
         most=NUMBERS.backup_runs_kept,
     ),
-    KeepForeverRule(model="node.GuestAgreement", why="one for each guest account"),
+    KeepForeverRule(
+        model="node.GuestAgreement", why="one for each guest account, until the lender cleans up"
+    ),
     KeepForeverRule(model="node.Computer", why="one for each computer that has joined, until it is revoked"),
     KeepForeverRule(model="node.NetworkHost", why="one for the site"),
     KeepForeverRule(model="node.Leadership", why="one for a site with several hosts"),

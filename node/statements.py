@@ -511,16 +511,23 @@ class InvitedSiteJoined(Statement):
 
 @statement("agreement_ended", "ended the agreement with {site}")
 class AgreementEnded(Statement):
-    """An operator has ended the agreement with another site."""
+    """An operator has ended the agreement with another site or a guest account."""
 
     site: str
 
 
 @statement("agreement_ended_there", "{site} has ended the agreement")
 class AgreementEndedThere(Statement):
-    """Another site has ended its agreement with this one."""
+    """Another site or a guest account has ended its agreement with this site."""
 
     site: str
+
+
+@statement("agreement_expired", "the agreement with {guest} has expired")
+class AgreementExpired(Statement):
+    """The time of a guest account's agreement is over."""
+
+    guest: str
 
 
 @statement("pool_member_joined", "{site} is now in a shared pool with this site")

@@ -1,4 +1,4 @@
-"""Measures the results and logs that the work of other sites has stored on this machine, for the ledger."""
+"""Measures the results and logs that the work of guests has stored on this machine, for the ledger."""
 
 from django.db.models import Max
 
@@ -13,7 +13,7 @@ from workers.volumes.folders import measure_folder_bytes
 
 
 def measure_guest_output(node: Node, deployment_id: str, owner_id: int) -> None:
-    """Record the size of what one deployment of another site has stored."""
+    """Record the size of what one deployment of a guest has stored."""
     versions = list_versions_to_keep(list_startable_deployments()).filter(
         allocation__deployment=deployment_id, allocation__node=node
     )
@@ -31,7 +31,7 @@ def measure_guest_output(node: Node, deployment_id: str, owner_id: int) -> None:
 def measure_all_guest_outputs(node: Node) -> None:
     """Bring all rows of a node up to date. The retention removes files, and earlier releases wrote no rows."""
     forget_removed_guest_outputs(node)
-    guests = Deployment.objects.filter(owner__kind=Identity.Kind.PEER)
+    guests = Deployment.objects.filter(owner__kind__in=Identity.GUEST_KINDS)
     for deployment_id, owner_id in list(guests.values_list("pk", "owner")):
         if (get_logs_root() / deployment_id).is_dir():
             measure_guest_output(node, deployment_id, owner_id)

@@ -61,8 +61,10 @@ def list_team_ids(identity: Identity) -> tuple[int, ...]:
 
 
 def resolve_identity(key: str, hint: str) -> Identity:
-    """Return the person with this name, or the identity with this DID. Raises Refusal `not_found` with the hint."""
-    matches = Identity.objects.filter(Q(did=key) | Q(name=key, kind=Identity.Kind.USER))[:2]
+    """Return the account with this name, or the identity with this DID. Raises Refusal `not_found` with the hint."""
+    matches = Identity.objects.filter(
+        Q(did=key) | Q(name=key, kind__in=(Identity.Kind.USER, Identity.Kind.GUEST))
+    )[:2]
     if len(matches) != 1:
         raise Refusal("not_found", f"there is nobody called {key[:160]!r} here", hint=hint, status=404)
     return matches[0]

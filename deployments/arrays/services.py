@@ -16,6 +16,7 @@ from capabilities.models import Identity, Team
 from capabilities.rules.full_disk import require_free_disk
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
+from capabilities.rules.statements import Statement
 from capabilities.statement_columns import build_reason_columns
 from deployments.arrays.rules.tasks import (
     ArrayTaskSet,
@@ -183,8 +184,11 @@ def _lock_stored_array(array: Array) -> Array:
 
 
 @transaction.atomic
-def cancel_array(array: Array, *, by: Identity) -> Array:
-    """Cancel the tasks that wait, and stop those that run. The array ends when they have stopped."""
+def cancel_array(array: Array, *, by: Identity, reason: Statement | None = None) -> Array:
+    """Cancel the tasks that wait, and stop those that run. The array ends when they have stopped.
+
+    `reason` is shown instead of the name of `by`.
+    """
     array = _lock_stored_array(array)
     if array.ended:
         raise Refusal(
@@ -194,10 +198,10 @@ def cancel_array(array: Array, *, by: Identity) -> Array:
             hint="nothing is left to stop",
         )
     array.stopping = True
-    array.set_reason(ArrayCancelled(str(by)))
+    array.set_reason(reason or ArrayCancelled(str(by)))
     array.tasks.filter(state=TaskState.WAITING).update(state=TaskState.CANCELLED)
     for row in Deployment.objects.filter(series=array.series, status__in=states.UNFINISHED):
-        request_deployment_stop(row, StoppedWithArray(str(by)), actor=by.did)
+        request_deployment_stop(row, reason or StoppedWithArray(str(by)), actor=by.did)
     return save_and_wake_array(array)
 
 

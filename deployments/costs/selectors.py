@@ -4,7 +4,7 @@ import heapq
 import itertools
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from decimal import Decimal
 from functools import cached_property
@@ -19,6 +19,7 @@ from capabilities.models import Identity
 from capabilities.people.services import list_team_ids
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from capabilities.selectors import get_site_identity
 from capabilities.services import can_see_all_deployments, get_scoped_deployment_id
 from deployments.costs.rules.amounts import (
     ONCE,
@@ -31,10 +32,12 @@ from deployments.costs.rules.lines import LinesBy, parse_money_amounts
 from deployments.costs.rules.spans import Span, split_into_days, to_epoch_second
 from deployments.costs.rules.statement import SIGNED, MeterSum, StatementLineKey
 from deployments.models import Charge, Statement
+from node.guests.agreement_selectors import find_guest_agreement
 from node.models import Peer
 from node.peers.selectors.machines import find_site
 from node.peers.selectors.names import SiteNames
 from node.profile.rules.money import Money
+from node.selectors import get_own_site_name
 
 SECONDS: Final = models.BigIntegerField()
 PRICED: Final = ("kind", "currency", "price", "per_s")
@@ -56,6 +59,8 @@ def can_see_site_costs(identity: Identity) -> bool:
 
 def charges_visible_to(identity: Identity, site: str = "") -> QuerySet[Charge]:
     """Return the charges that an identity may see, with one other site or with all."""
+    if identity.is_guest_account and site == get_site_identity().did:
+        site = identity.did  # the charges name the side that is not this site
     rows = Charge.objects.filter(site=site) if site else Charge.objects.all()
     if not can_see_all_deployments(identity):
         rows = rows.filter(Q(owner=identity) | Q(team__in=list_team_ids(identity)))
@@ -163,6 +168,11 @@ def list_site_accounts(viewer: Identity, month: Span, now: datetime, site: str =
         account = accounts_by_site.setdefault(did, SiteAccount(did))
         account.unsigned = True
         _add_charge(account.given if as_provider else account.taken, priced, number)
+    if viewer.is_guest_account:  # it has taken what this site has given
+        return [
+            SiteAccount(get_site_identity().did, taken=account.given, unsigned=True)
+            for account in accounts_by_site.values()
+        ]
     return list(accounts_by_site.values())
 
 
@@ -198,6 +208,15 @@ def iter_cost_shares(rows: QuerySet[Charge], period: Span, by: LinesBy) -> Itera
         yield CostShare(site, as_provider, str(key or ""), label if key else "", cost)
 
 
+def iter_visible_cost_shares(viewer: Identity, site: str, period: Span, by: LinesBy) -> Iterator[CostShare]:
+    """Yield the shares that somebody may see. A guest account sees them from its own side."""
+    shares = iter_cost_shares(charges_visible_to(viewer, site), period, by)
+    if not viewer.is_guest_account:
+        return shares
+    lender_did = get_site_identity().did
+    return (replace(share, site=lender_did, given=False) for share in shares)
+
+
 def select_largest_shares(cost_shares: Iterable[CostShare], limit: int) -> tuple[list[CostShare], int]:
     """Return so many of the largest shares, and the number of all."""
     numbers = itertools.count()
@@ -223,18 +242,23 @@ def sum_charges_by_day(rows: QuerySet[Charge], month: Span, now: datetime) -> di
 
 
 class BillingSiteNames(SiteNames):
-    """Names of sites, also of those whose agreement with this one has ended."""
+    """Names of sites, also of this one and of those whose agreement with it has ended."""
 
     @cached_property
-    def _former(self) -> dict[str, str]:
-        return dict(Identity.objects.filter(kind=Identity.Kind.PEER).values_list("did", "name"))
+    def _other_names(self) -> dict[str, str]:
+        guests = Identity.objects.filter(kind__in=Identity.GUEST_KINDS)
+        return dict(guests.values_list("did", "name")) | {get_site_identity().did: get_own_site_name()}
 
     def name(self, did: str) -> str:
-        return super().name(did) if self.find_peer(did) else self._former.get(did) or did
+        return super().name(did) if self.find_peer(did) else self._other_names.get(did) or did
 
 
 def require_known_site(text: str) -> Peer:
     """Return the known site with this name or DID. Raise Refusal."""
+    if agreement := find_guest_agreement(text):
+        detail = f"{agreement.identity} is a guest account, and only sites sign statements"
+        hint = f"{DMS} costs month --site {agreement.identity} shows what it owes"
+        raise Refusal("guest_account", detail, status=409, hint=hint)
     if site := find_site(text):
         return site
     detail = f"no other site is called {text!r}"
@@ -244,5 +268,8 @@ def require_known_site(text: str) -> Peer:
 
 
 def resolve_site_did(text: str) -> str:
-    """Return the DID of a site with this name or DID, which need not be known any more; empty for an empty text."""
-    return text if not text or text.startswith("did:") else require_known_site(text).did
+    """Return the DID of a site or guest account, which need not be known any more; empty for an empty text."""
+    if not text or text.startswith("did:"):
+        return text
+    agreement = find_guest_agreement(text)
+    return agreement.identity.did if agreement else require_known_site(text).did

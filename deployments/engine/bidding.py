@@ -246,6 +246,7 @@ class Bidder:
         winners = {name: self._winners[name] for name in action.machines}
         remote = {name: bid for name, bid in winners.items() if bid.node.site}
         offered = to_priced_bids(remote.values())
+        billed = to_priced_bids(winners.values()) if deployment.owner.is_guest_account else offered
         remote_sites = {bid.node.site for bid in remote.values()}
         try:
             # A savepoint: a refusal undoes this commit, but not the rest of the step.
@@ -278,7 +279,7 @@ class Bidder:
                     self._usage,
                     change=compute_instance_change(facts),
                     spare=bool(action.standby),
-                    terms={bid.ensemble_node: bid.terms for bid in offered},
+                    terms={bid.ensemble_node: bid.terms for bid in billed},
                 )
                 open_remote_parts(deployment, remote, rows, now)
                 if facts.asleep:

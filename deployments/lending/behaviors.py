@@ -7,17 +7,10 @@ from django.db import transaction
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.lending.disk import ON_OWN_MACHINES
-from deployments.lending.leftovers import (
-    describe_leftovers,
-    remove_leftovers,
-    require_ended_site,
-    require_guest_site,
-)
+from deployments.lending.guests import require_guest
 from deployments.lending.messages import (
     ClearCachesRequest,
     ClearedCaches,
-    Leftovers,
-    LendingCleanRequest,
     LendingPauseRequest,
     LendingResponse,
 )
@@ -34,13 +27,12 @@ from node.wake import enqueue_on_commit, format_node_queue
 
 STATUS = "/dms/node/onboarding/lending/status"
 PAUSE = "/dms/node/onboarding/lending/pause"
-CLEAN = "/dms/node/onboarding/lending/clean"
 CLEAR_CACHES = "/dms/node/onboarding/lending/caches/clear"
 
 
 @behavior(STATUS, request=Empty, response=LendingResponse)
 def lending_status(call: Call, request: Empty) -> LendingResponse:
-    """Return what runs on this site's machines for other sites, against what the machines offer."""
+    """Return what runs on this site's machines for guests, against what the machines offer."""
     return load_lending_status(call.invoker)
 
 
@@ -52,7 +44,7 @@ def lending_status(call: Call, request: Empty) -> LendingResponse:
     audit=ConditionalPhrase("Pause", True, "pause lending", "resume lending"),
 )
 def set_lending_paused(call: Call, request: LendingPauseRequest) -> LendingResponse:
-    """Take no new work from other sites, or take it again. Work of this site's own people is not affected."""
+    """Take no new work from guests, or take it again. Work of this site's own people is not affected."""
     node = node_named(request.node) if request.node else None
     if request.pause:
         until = call.now + timedelta(seconds=request.for_s) if request.for_s else None
@@ -67,24 +59,6 @@ def set_lending_paused(call: Call, request: LendingPauseRequest) -> LendingRespo
 
 
 @behavior(
-    CLEAN,
-    request=LendingCleanRequest,
-    response=Leftovers,
-    changes=True,
-    audit=ConditionalPhrase(
-        "DryRun", False, "list what {Site:site} has left", "remove what {Site:site} has left"
-    ),
-)
-def clean_up_after_site(call: Call, request: LendingCleanRequest) -> Leftovers:
-    """Remove all that a site whose agreement has ended has left on this site's machines, and return its names."""
-    site = require_ended_site(request.site)
-    leftovers = describe_leftovers(site)
-    if not request.dry_run:
-        remove_leftovers(site, call.invoker)
-    return leftovers
-
-
-@behavior(
     CLEAR_CACHES,
     request=ClearCachesRequest,
     response=ClearedCaches,
@@ -92,16 +66,16 @@ def clean_up_after_site(call: Call, request: LendingCleanRequest) -> Leftovers:
     audit="clear the caches of guests[ from {Site:site}][ on {Node}]",
 )
 def clear_caches(call: Call, request: ClearCachesRequest) -> ClearedCaches:
-    """Clear the caches that the people of other sites have here, except those that running jobs use."""
+    """Clear the caches that guests have here, except those that running jobs use."""
     return clear_guest_caches(
-        site=require_guest_site(request.site) if request.site else None,
+        site=require_guest(request.site) if request.site else None,
         node=node_named(request.node) if request.node else None,
     )
 
 
 @transaction.atomic
 def clear_guest_caches(*, site: Identity | None, node: Node | None) -> ClearedCaches:
-    """Delete the caches that no job uses, optionally of one site or on one machine. The workers remove their files."""
+    """Delete the caches that no job uses, optionally of one guest or on one machine. The workers remove their files."""
     caches = list_caches().filter(**ON_OWN_MACHINES).order_by("pk")
     if site:
         caches = caches.filter(owner=site)

@@ -1,4 +1,4 @@
-"""Reads the disk space that other sites use on this site's machines."""
+"""Reads the disk space that guests use on this site's machines."""
 
 from collections import Counter, defaultdict
 from typing import Any, Final
@@ -7,13 +7,13 @@ from django.db.models import QuerySet, Sum
 
 from capabilities.models import Identity
 from deployments.formats.bundle import CACHES_VOLUME, COPIES_VOLUME, DATASETS_VOLUME, FILES_VOLUME
-from deployments.lending.leftovers import is_ended_site
 from deployments.lending.messages import SiteDisk
+from node.guests.agreement_selectors import is_former_guest
 from node.machines.services.disk_usage import OUTPUT_BYTES, list_counted_kept_containers
 from node.models import GuestOutput, Image, Volume
 from node.volumes.rules import EMPTY_CACHE_BYTES, JOB_CACHE_VOLUME
 
-ON_OWN_MACHINES: Final = {"owner__kind": Identity.Kind.PEER, "node__site": "", "node__left_at": None}
+ON_OWN_MACHINES: Final = {"owner__kind__in": Identity.GUEST_KINDS, "node__site": "", "node__left_at": None}
 # The site stores these things in hidden volumes. Results share their chunks with the uploads.
 FIELD_BY_VOLUME_NAME: Final = {
     FILES_VOLUME: "uploads_bytes",
@@ -25,7 +25,7 @@ FIELD_BY_VOLUME_NAME: Final = {
 
 
 def list_site_disks() -> list[SiteDisk]:
-    """Return the disk use of each other site that has stored something here, the largest first."""
+    """Return the disk use of each guest that has stored something here, the largest first."""
     sizes: defaultdict[int, Counter[str]] = defaultdict(Counter)
     volumes = Volume.objects.filter(**ON_OWN_MACHINES, missing_at=None)
     volumes = volumes.exclude(delete_wanted=True, settled_bytes=0)  # a cache that is being cleared
@@ -46,7 +46,7 @@ def list_site_disks() -> list[SiteDisk]:
         SiteDisk(
             site=str(owner),
             did=owner.did,
-            ended=is_ended_site(owner),
+            ended=is_former_guest(owner),
             total_bytes=sizes[owner.pk].total(),
             **sizes[owner.pk],
         )
@@ -56,7 +56,7 @@ def list_site_disks() -> list[SiteDisk]:
 
 
 def sum_stored_bytes_by_node() -> Counter[object]:
-    """Return the part of each node's offer that other sites hold without a reservation."""
+    """Return the part of each node's offer that guests hold without a reservation."""
     return (
         _sum_guest_bytes(Volume.objects.all(), "settled_bytes", by="node")
         - _sum_guest_bytes(GuestOutput.objects.all(), "results_bytes", by="node")

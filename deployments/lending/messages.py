@@ -6,6 +6,7 @@ from pydantic import Field
 
 from deployments.rules.guest_disk import DISK_LABELS
 from node.actors.rules.message import Message
+from node.guests.agreement_selectors import GuestAccount
 from node.machines.rules.resources import Resources
 
 PAUSE_MAX_S = 366 * 86_400
@@ -44,18 +45,18 @@ class LentMachine(Message):
         "", alias="Pause", description="The reason that guests get while it is closed to them."
     )
     offered: Amount = Field(alias="Offered")
-    lent: Amount = Field(alias="Lent", description="The part that the work of other sites holds.")
+    lent: Amount = Field(alias="Lent", description="The part that the work of guests holds.")
     own: Amount = Field(alias="Own", description="The part that the work of this site's people holds.")
 
 
 class LentWork(Message):
-    """The part of another site's deployment that runs on one machine."""
+    """The part of a guest's deployment that runs on one machine."""
 
     id: str = Field(alias="ID", description="The id of the deployment.")
     name: str = Field(alias="Name")
     services: list[str] = Field(alias="Services")
     status: str = Field(alias="Status")
-    site: str = Field(alias="Site", description="The name of the site for which it runs.")
+    site: str = Field(alias="Site", description="The name of the site or guest account for which it runs.")
     person: str = Field(
         "", alias="Person", description="Empty unless the site tells the names of its people."
     )
@@ -65,7 +66,7 @@ class LentWork(Message):
 
 
 class GuestPort(Message):
-    """A port that listens on a machine of this site for the work of another site."""
+    """A port that listens on a machine of this site for the work of a guest."""
 
     id: str = Field(alias="ID", description="The id of the deployment.")
     name: str = Field(alias="Name")
@@ -79,7 +80,7 @@ class GuestPort(Message):
 
 
 class SleepingWork(Message):
-    """Work of another site that sleeps or is paused on one machine, and keeps its files there."""
+    """Work of a guest that sleeps or is paused on one machine, and keeps its files there."""
 
     id: str = Field(alias="ID", description="The id of the deployment.")
     name: str = Field(alias="Name")
@@ -92,7 +93,7 @@ class SleepingWork(Message):
 
 
 class SiteDisk(Message):
-    """The disk space that another site uses on this site's machines, apart from its running containers."""
+    """The disk space that a guest uses on this site's machines, apart from its running containers."""
 
     site: str = Field(alias="Site")
     did: str = Field(alias="DID")
@@ -116,14 +117,14 @@ class SiteDisk(Message):
 
 
 class LendingCleanRequest(Message):
-    """A request to remove all that an ended site has left."""
+    """A request to remove all that a former guest has left."""
 
     site: str = Field(alias="Site", min_length=1, max_length=200, description="Its name or DID.")
     dry_run: bool = Field(False, alias="DryRun", description="Only name what would be removed.")
 
 
 class Leftovers(Message):
-    """The names of an ended site's things. Its uploads, dataset copies and caches have none."""
+    """The names of a former guest's things. Its uploads, dataset copies and caches have none."""
 
     site: str = Field(alias="Site")
     did: str = Field(alias="DID")
@@ -131,16 +132,21 @@ class Leftovers(Message):
     unfetched_results: str = Field(
         "",
         alias="UnfetchedResults",
-        description="Those of which that site has no copy; empty if there are none.",
+        description="Those of which that guest has no copy; empty if there are none.",
     )
     volumes: list[str] = Field(alias="Volumes")
     images: list[str] = Field(alias="Images", description="Those that nobody else uses.")
+    is_account: bool = Field(
+        False,
+        alias="Account",
+        description="It is a guest account, which goes with its schedules, secrets and computers.",
+    )
 
 
 class ClearCachesRequest(Message):
-    """A request to clear the caches that the people of other sites have here."""
+    """A request to clear the caches that guests have here."""
 
-    site: str = Field("", alias="Site", max_length=200, description="One site, by name or DID. Empty: all.")
+    site: str = Field("", alias="Site", max_length=200, description="One guest, by name or DID. Empty: all.")
     node: str = Field("", alias="Node", max_length=160, description="One machine, by name or id. Empty: all.")
 
 
@@ -152,7 +158,7 @@ class ClearedCaches(Message):
 
 
 class LendingResponse(Message):
-    """The state of lending, the sites that borrow, and their work."""
+    """The state of lending, the guests, and their work."""
 
     paused: bool = Field(alias="Paused")
     paused_by: str | None = Field(None, alias="PausedBy")
@@ -162,20 +168,25 @@ class LendingResponse(Message):
         False, alias="TakenBack", description="The pause has evicted the running guests."
     )
     sites: list[str] = Field(
-        alias="Sites", description="The sites that this one lets run work, or that do so."
+        alias="Sites", description="The sites and guest accounts that may run work here, or that do so."
     )
     machines: list[LentMachine] = Field(alias="Machines")
     work: list[LentWork] = Field(alias="Work", description="The newest first.")
     ports: list[GuestPort] = Field(default_factory=list, alias="Ports", description="The open ones first.")
     sleeping: list[SleepingWork] = Field(default_factory=list, alias="Sleeping")
     disk: list[SiteDisk] = Field(default_factory=list, alias="Disk", description="The largest first.")
+    accounts: list[GuestAccount] = Field(
+        default_factory=list,
+        alias="Accounts",
+        description="The guests that have an account instead of a site.",
+    )
 
 
 class LendingPauseRequest(Message):
     """A request to pause lending, or to resume it."""
 
     pause: bool = Field(True, alias="Pause", description="False resumes it.")
-    now: bool = Field(False, alias="Now", description="Running work of other sites has to leave, too.")
+    now: bool = Field(False, alias="Now", description="Running work of guests has to leave, too.")
     for_s: float | None = Field(
         None, alias="ForSeconds", gt=0, le=PAUSE_MAX_S, description="Default: until resumed."
     )

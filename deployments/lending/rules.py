@@ -7,7 +7,7 @@ from node.pages.rules.formats import format_core_number, format_gib
 
 @dataclass(frozen=True, slots=True)
 class LendingMeter:
-    """One offered resource, with the parts that other sites and this site's own people hold."""
+    """One offered resource, with the parts that guests and this site's own people hold."""
 
     label: str
     unit: str  # "cores", "GiB" or empty

@@ -1,4 +1,4 @@
-"""Reads the work and the ports that other sites have on this site's machines, and what they have held lately."""
+"""Reads the work and the ports that guests have on this site's machines, and what they have held lately."""
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
@@ -28,10 +28,11 @@ from deployments.models.deployment import PAUSED
 from deployments.rules import states
 from deployments.selectors import allocations_visible_to
 from deployments.usage.services import compute_uncounted_usage
+from node.guests.agreement_selectors import list_guest_accounts
 from node.machines.rules.binding import is_loopback
 from node.machines.rules.resources import Resources, sum_resource_amounts
 from node.machines.services.disk_usage import list_counted_kept_containers
-from node.models import Node, Onboarding, Peer, Reservation
+from node.models import GuestAgreement, Node, Onboarding, Peer, Reservation
 from node.peers.selectors.agreements import load_peer_agreements
 from node.peers.selectors.names import SiteNames
 from node.profile.rules.preferences import is_interruptible
@@ -41,7 +42,6 @@ from node.volumes.models import Volume
 
 INSTANCES_SHOWN = 1000
 MS_AN_HOUR = 3_600_000
-PEER = Identity.Kind.PEER
 
 
 def load_lending_status(viewer: Identity) -> LendingResponse:
@@ -59,27 +59,28 @@ def load_lending_status(viewer: Identity) -> LendingResponse:
         paused_at=pause.created_at if pause else None,
         paused_until=pause.until if pause else None,
         taken_back=pause is not None and pause.evicts,
-        sites=sorted({*map(names.name, list_borrowing_sites()), *(job.site for job in work)}),
+        sites=sorted({*map(names.name, list_borrowing_guests()), *(job.site for job in work)}),
         machines=machines,
         work=work,
         ports=list_guest_ports(viewer),
         sleeping=_list_sleeping_work(viewer),
         disk=list_site_disks(),
+        accounts=list_guest_accounts(timezone.now()),
     )
 
 
-def list_borrowing_sites() -> list[str]:
-    """Return the DIDs of the sites that may run work here."""
+def list_borrowing_guests() -> list[str]:
+    """Return the DIDs of the sites and guest accounts that may run work here."""
     allowed = [
         did
         for did, rights in load_peer_agreements().items()
         if any(implies(path, REQUEST) for path, _ in rights["they"])
     ]
-    return list(
-        Peer.objects.filter(did__in=allowed, blocked_at=None, agreement_ended_at=None).values_list(
-            "did", flat=True
-        )
+    sites = Peer.objects.filter(did__in=allowed, blocked_at=None, agreement_ended_at=None)
+    accounts = GuestAgreement.objects.filter(
+        ended_at=None, expires_at__gt=timezone.now(), identity__user__is_active=True
     )
+    return [*sites.values_list("did", flat=True), *accounts.values_list("identity__did", flat=True)]
 
 
 def _describe_pause(pauses: Iterable[LendingPause], node: Node) -> str:
@@ -89,7 +90,7 @@ def _describe_pause(pauses: Iterable[LendingPause], node: Node) -> str:
 def _list_lent_machines(pauses: Sequence[LendingPause]) -> list[LentMachine]:
     held: dict[tuple[object, bool], list[Resources]] = defaultdict(list)
     for line in Reservation.objects.select_related("owner"):
-        held[line.node_id, line.owner.kind == PEER].append(read_row_resources(line))
+        held[line.node_id, line.owner.is_guest].append(read_row_resources(line))
     for node_id, stored_bytes in sum_stored_bytes_by_node().items():
         held[node_id, True].append(Resources(disk_bytes=stored_bytes))
     return [
@@ -111,7 +112,7 @@ def _list_lent_machines(pauses: Sequence[LendingPause]) -> list[LentMachine]:
 
 
 def _list_lent_work(viewer: Identity) -> list[LentWork]:
-    rows = allocations_visible_to(viewer).filter(node__site="", owner__kind=PEER)
+    rows = allocations_visible_to(viewer).filter(node__site="", owner__kind__in=Identity.GUEST_KINDS)
     rows = rows.exclude(status__in=states.ALLOCATION_TERMINAL).select_related("deployment", "owner", "node")
     parts: dict[tuple[str, object], list[Allocation]] = defaultdict(list)
     for row in rows.defer("spec").order_by("-created_at", "pk")[:INSTANCES_SHOWN]:
@@ -134,7 +135,7 @@ def _list_lent_work(viewer: Identity) -> list[LentWork]:
 
 
 def _list_sleeping_work(viewer: Identity) -> list[SleepingWork]:
-    guests = allocations_visible_to(viewer).filter(node__site="", owner__kind=PEER)
+    guests = allocations_visible_to(viewer).filter(node__site="", owner__kind__in=Identity.GUEST_KINDS)
     # A job that this site resumes by itself has not ended, so only its instance is marked.
     awaits_resume = AWAITS_RESUME & Q(deployment__status__in=states.UNFINISHED)
     paused = guests.filter(
@@ -169,13 +170,15 @@ def _list_sleeping_work(viewer: Identity) -> list[SleepingWork]:
 
 
 def sum_lent_core_hours(now: datetime, days: int) -> tuple[dict[date, float], dict[str, float]]:
-    """Return the core-hours that other sites have held here on each of the last days (UTC), and for each site."""
+    """Return the core-hours that guests have held here on each of the last days (UTC), and for each guest."""
     first = now.astimezone(UTC).date() - timedelta(days=days - 1)
-    others = {identity.pk: str(identity) for identity in Identity.objects.filter(kind=PEER)}
+    others = {
+        identity.pk: str(identity) for identity in Identity.objects.filter(kind__in=Identity.GUEST_KINDS)
+    }
     by_day = {first + timedelta(days=number): 0.0 for number in range(days)}
     by_site: dict[str, float] = defaultdict(float)
     stored = UsageHour.objects.filter(
-        owner__kind=PEER, node__site="", hour__gte=datetime.combine(first, time(), UTC)
+        owner__kind__in=Identity.GUEST_KINDS, node__site="", hour__gte=datetime.combine(first, time(), UTC)
     )
     sums = (
         stored.order_by().values_list(TruncDate("hour", tzinfo=UTC), "owner").annotate(ms=Sum("cpu_held_ms"))
@@ -195,7 +198,7 @@ def list_guest_ports(viewer: Identity) -> list[GuestPort]:
     """Return the ports of the guests that the viewer may see, the open ones first."""
     guests = (
         allocations_visible_to(viewer)
-        .filter(node__site="", owner__kind=Identity.Kind.PEER)
+        .filter(node__site="", owner__kind__in=Identity.GUEST_KINDS)
         .exclude(status__in=states.ALLOCATION_TERMINAL)
     )
     # The replicas of a service share their ports.

@@ -30,7 +30,7 @@ def pause_lending(
     until: datetime | None = None,
     evicts: bool = False,
 ) -> None:
-    """Close a machine, or all of this site, to new work of other sites. With `evicts`, running work leaves, too."""
+    """Close a machine, or all of this site, to new work of guests. With `evicts`, running work leaves, too."""
     earlier = LendingPause.objects.filter(node=node, gpu="")
     if earlier.filter(until=until, evicts=evicts).exists():
         return

@@ -18,13 +18,11 @@ from deployments.costs.rules.amounts import CostSum, format_money
 from deployments.costs.rules.spans import compute_month_span, to_epoch_second
 from deployments.costs.selectors import list_site_accounts
 from deployments.lending import rules
-from deployments.lending.behaviors import CLEAN, CLEAR_CACHES, PAUSE, STATUS
-from deployments.lending.disk import list_site_disks
-from deployments.lending.leftovers import describe_leftovers, require_ended_site
+from deployments.lending.behaviors import CLEAR_CACHES, PAUSE, STATUS
 from deployments.lending.messages import LentMachine
 from deployments.lending.pauses import list_pauses
 from deployments.lending.selectors import (
-    list_borrowing_sites,
+    list_borrowing_guests,
     load_lending_status,
     sum_lent_core_hours,
 )
@@ -41,13 +39,20 @@ from node.profile.rules.preferences import KEEP_AWAKE
 from node.selectors import host_node
 
 SHUTDOWN = "/dms/node/deployment/shutdown"
+REVOKE_COMPUTER = "/dms/computer/revoke"
+# For each button beside a guest account: its behavior, and the message after it.
+ACCOUNT_ACTIONS = {
+    "end": ("/dms/node/peers/end", "The agreement has ended, and the guest's work is being stopped."),
+    "block": ("/dms/node/peers/block", "The guest is blocked. Their running work goes on."),
+    "unblock": ("/dms/node/peers/unblock", "The guest is no longer blocked."),
+}
 DAYS = 30
 
 
 @require_http_methods(["GET", "HEAD", "POST"])
 @login_required
 def lending(request: HttpRequest) -> HttpResponse:
-    """Show what runs here for other sites. A POST pauses, resumes, stops a deployment or clears caches."""
+    """Show what runs here for guests. A POST pauses or resumes lending, or acts on one guest or its work."""
     require_page_capabilities(request, STATUS)
     if request.method == "POST":
         with flash_refusals(request):
@@ -74,36 +79,27 @@ def lending(request: HttpRequest) -> HttpResponse:
     return render(request, "lending/page.html", context)
 
 
-@require_http_methods(["GET", "HEAD", "POST"])
-@login_required
-def clean_up_after_site(request: HttpRequest, did: str) -> HttpResponse:
-    """Name what an ended site has left. A POST removes it."""
-    require_page_capabilities(request, CLEAN)
-    with flash_refusals(request):
-        site = require_ended_site(did)
-        if request.method != "POST":
-            disk = next((disk for disk in list_site_disks() if disk.did == site.did), None)
-            context = {"leftovers": describe_leftovers(site), "disk": disk}
-            return render(request, "lending/clean.html", context)
-        invoke_as_user(request, CLEAN, {"Site": site.did})
-        messages.success(request, f"The files of {site} are being removed.")
-    return redirect("lending")
-
-
 def _handle_post(request: HttpRequest) -> None:
     if key := request.POST.get("stop"):
         invoke_as_user(request, SHUTDOWN, {"ID": key})
-        messages.info(request, "It is being stopped, and its site is told.")
+        messages.info(request, "It is being stopped, and the guest is told.")
     elif site := request.POST.get("clear_caches"):
         response = invoke_as_user(request, CLEAR_CACHES, {"Site": site})
         outcome = describe_cleared_caches(response["ClearedBytes"], response["InUseBytes"])
         messages.info(request, f"{capfirst(outcome)}.")
+    elif action := next((name for name in ACCOUNT_ACTIONS if name in request.POST), None):
+        path, outcome = ACCOUNT_ACTIONS[action]
+        invoke_as_user(request, path, {"DID": request.POST[action]})
+        messages.success(request, outcome)
+    elif computer_id := request.POST.get("revoke_computer"):
+        invoke_as_user(request, REVOKE_COMPUTER, {"ID": computer_id})
+        messages.success(request, "The computer can no longer reach this site.")
     elif choice := request.POST.get("pause"):
         pauses = choice != "0"
         scope = {"Node": request.POST.get("node", ""), "ForSeconds": request.POST.get("for") or None}
         invoke_as_user(request, PAUSE, {"Pause": pauses, "Now": choice == "now", **scope})
         if not pauses:  # the page itself says that lending is paused
-            messages.success(request, "Your machines take work from other sites again.")
+            messages.success(request, "Your machines take work from guests again.")
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,17 +115,17 @@ def build_lending_banner(identity: Identity, node: Node) -> LendingBanner | None
     if not invocation.can_invoke(identity, PAUSE):
         return None
     pause = next((pause for pause in list_pauses(timezone.now()) if pause.covers(node.pk)), None)
-    lines = Reservation.objects.filter(node=node, owner__kind=Identity.Kind.PEER)
+    lines = Reservation.objects.filter(node=node, owner__kind__in=Identity.GUEST_KINDS)
     guests = lines.values("deployment_id").distinct().count()
     is_offered = hasattr(node, "onboarding") and node.draining_at is None
     # Taking the machine back also releases the sleep lock, which the owner's own work holds too.
-    if pause or guests or node.preferences.get(KEEP_AWAKE) or (is_offered and list_borrowing_sites()):
+    if pause or guests or node.preferences.get(KEEP_AWAKE) or (is_offered and list_borrowing_guests()):
         return LendingBanner(pause, guests)
     return None
 
 
 def _format_earnings(request: HttpRequest) -> list[str]:
-    """Return what other sites owe for this month, in each currency."""
+    """Return what guests owe for this month, in each currency."""
     now, total = timezone.now(), CostSum()
     for account in list_site_accounts(
         get_caller_identity(request), compute_month_span(to_epoch_second(now)), now
@@ -140,7 +136,7 @@ def _format_earnings(request: HttpRequest) -> list[str]:
 
 def _build_chart(by_day: Mapping[date, float]) -> ColumnChart:
     labels = [format_day_label(day) for day in by_day]
-    series = [("other sites", list(by_day.values()))]
+    series = [("guests", list(by_day.values()))]
     return charts.build_reservation_chart(charts.RESOURCES["cores"], series, labels, step_name="day")
 
 

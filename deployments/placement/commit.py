@@ -73,7 +73,7 @@ def commit_placement(
     """Store the instances that a round has placed, and commit resources and ports for those of this site.
 
     `providers` has the node of each ensemble node, and `attempts` how often allocations were started on other sites.
-    `spare`: they are a standby. `terms` has the bid of each ensemble node that runs for or on another site.
+    `spare`: they are a standby. `terms` has the bid of each ensemble node that runs for a guest or on another site.
     Raise Refusal with every reason if one commit fails.
     """
     keys = _load_instance_keys(deployment)

@@ -2,6 +2,7 @@
 
 from typing import TypedDict
 
+from django.db.models import Q
 from pydantic import Field
 
 from capabilities.models import Identity
@@ -142,7 +143,8 @@ def quota_change(call: Call, request: QuotaSetRequest) -> QuotaResponse:
 @behavior("/dms/node/quota/list", request=Empty, response=QuotaListResponse)
 def quota_list(call: Call, request: Empty) -> QuotaListResponse:
     """List the limits and the use of every account."""
-    people = list(Identity.objects.filter(kind=Identity.Kind.USER).order_by("name", "pk"))
+    has_account = Q(kind=Identity.Kind.USER) | Q(guest_agreement__isnull=False)
+    people = list(Identity.objects.filter(has_account).order_by("name", "pk"))
     rows = {row.identity_id: read_quota_limits(row) for row in Quota.objects.all()}
     everybody, used = rows.get(None, AccountLimits()), sum_quota_usage(people)
     return QuotaListResponse(

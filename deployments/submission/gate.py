@@ -31,6 +31,7 @@ from deployments.costs.services.prices import (
     AGREE,
     NOT_PLACED,
     check_plan_price,
+    describe_price_limit,
     find_price_limit,
     sum_hourly_price,
 )
@@ -248,7 +249,7 @@ def _quote_price(
     reason = check_plan_price(limit, placement, concurrency).why
     # Ended allocations return to their machines, even if others are cheaper.
     if not (reason or request.replaces) and limit is not None and current_price.is_above_limit(limit):
-        reason = f"it cost {current_price.words} the last time; your limit is {limit.words} an hour"
+        reason = f"it cost {current_price.words} the last time; {describe_price_limit(limit)}"
     return PriceQuote(placement.price if placement.placeable else None, reason)
 
 

@@ -15,6 +15,7 @@ from deployments.costs.services.prices import (
     add_standby_prices,
     check_plan_price,
     compute_node_price,
+    describe_price_limit,
     find_price_limit,
     load_hourly_prices,
     sum_hourly_price,
@@ -144,9 +145,7 @@ def preview_change(change: VersionChange) -> ChangePreview:
     after = HourlyTotal.from_prices(add_standby_prices(prices, ensemble).values()) if fits else HourlyTotal()
     limit = find_price_limit(change.author)
     needs_approval = limit is not None and after.is_above_limit(limit) and (ended or after.exceeds(before))
-    question = (
-        f"it costs {after.words}; your limit is {limit.words} an hour" if limit and needs_approval else ""
-    )
+    question = f"it costs {after.words}; {describe_price_limit(limit)}" if limit and needs_approval else ""
     diff = add_downtime_reasons(diff, change.ensemble, gaps) if running else diff
     return ChangePreview(diff, fits, tuple(reasons), before, after, question, consent, lent)
 

@@ -106,8 +106,10 @@ def sum_sleep_savings(
 
 
 def _map_owners_to_sites(owners: Collection[int]) -> dict[int, int]:
-    """Return the identity of each owner's site. Other sites own their jobs here themselves."""
-    others = Identity.objects.filter(pk__in=owners, kind=Identity.Kind.PEER).values_list("pk", flat=True)
+    """Return the identity of each owner's site. Each guest counts as a site of its own."""
+    others = Identity.objects.filter(pk__in=owners, kind__in=Identity.GUEST_KINDS).values_list(
+        "pk", flat=True
+    )
     return dict.fromkeys(owners, host_node().identity_id) | {pk: pk for pk in others}
 
 

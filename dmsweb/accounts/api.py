@@ -10,7 +10,7 @@ from rest_framework import serializers, viewsets
 
 from dmsweb.accounts.messages import ROLE_LAPSE_HELP, ListedAccount
 from dmsweb.accounts.models import User
-from dmsweb.accounts.services import get_user_by_name, list_accounts
+from dmsweb.accounts.services import get_user_by_name, list_accounts, query_own_users
 from node.actors.rules.message import Message
 from node.pages.rest_actions import BehaviorAction, BehaviorViewSet, RequestFields
 
@@ -91,7 +91,7 @@ class PersonViewSet(BehaviorViewSet, viewsets.ReadOnlyModelViewSet[User]):
     }
     addressed = ("name",)
     serializer_class = PersonSerializer
-    queryset = User.objects.all()
+    queryset = query_own_users()
     lookup_field, lookup_url_kwarg = "username", "name"
     lookup_value_regex = "[^/]+"
     filterset_class = PersonFilter

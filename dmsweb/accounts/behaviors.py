@@ -139,7 +139,9 @@ def user_machine(call: Call, request: messages.UserMachineRequest) -> messages.A
 def user_disable(call: Call, request: messages.UserNameRequest) -> messages.AccountEntry:
     """Disable an account at once: its logins, sockets and tokens end. What it owns stays."""
     return _build_account_entry(
-        services.set_user_active(services.get_user_by_name(request.name), active=False, by=call.invoker)
+        services.set_user_active(
+            services.get_user_by_name(request.name, with_guests=True), active=False, by=call.invoker
+        )
     )
 
 
@@ -153,7 +155,9 @@ def user_disable(call: Call, request: messages.UserNameRequest) -> messages.Acco
 def user_enable(call: Call, request: messages.UserNameRequest) -> messages.AccountEntry:
     """Enable a disabled account."""
     return _build_account_entry(
-        services.set_user_active(services.get_user_by_name(request.name), active=True, by=call.invoker)
+        services.set_user_active(
+            services.get_user_by_name(request.name, with_guests=True), active=True, by=call.invoker
+        )
     )
 
 

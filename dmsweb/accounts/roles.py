@@ -152,8 +152,20 @@ def require_can_grant(giver: Identity | None, paths: Iterable[str], what: str) -
         )
 
 
+def require_own_person(user: User) -> None:
+    """Raise Refusal for a guest account. A role, a team or a password would open the site to it."""
+    if Identity.objects.filter(user=user, kind=Identity.Kind.GUEST).exists():
+        raise Refusal(
+            "guest_account",
+            f"{user} is a guest, and not one of this site's people",
+            status=409,
+            hint=f"`{DMS} lending` shows the guests; `{DMS} people invite` gives them a separate account with a role",
+        )
+
+
 def assign_role(user: User, name: str, *, by: Identity | None = None) -> RoleHolding:
     """Give the account this role in place of its present one. A disabled account gets the rights once it is enabled."""
+    require_own_person(user)
     role = get_role(name)
     identity = ensure_user_identity(user)
     with transaction.atomic():

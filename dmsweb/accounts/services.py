@@ -10,6 +10,7 @@ from allauth.usersessions.models import UserSession
 from django.contrib.auth.password_validation import validate_password
 from django.core.exceptions import ValidationError
 from django.db import IntegrityError, transaction
+from django.db.models import QuerySet
 from django.urls import reverse
 from django.utils import timezone
 
@@ -18,6 +19,7 @@ from capabilities.models import Identity, Membership, TeamMembership
 from capabilities.people.rules import ADMIN, DEPLOYER
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal, not_found
+from capabilities.selectors import get_site_identity
 from deployments.models import Quota
 from deployments.quotas.services import NO_LIMITS, read_quota_limits
 from deployments.selectors import build_queued_filter
@@ -28,9 +30,12 @@ from dmsweb.accounts.roles import (
     assign_role,
     require_another_administrator,
     require_can_grant,
+    require_own_person,
     restore_role,
     suspend_role,
 )
+from node.guests.agreement_selectors import query_guest_agreements
+from node.guests.agreements import end_guest_agreement, unblock_guest_account
 from node.models import Invitation, Node
 from node.wake import enqueue_on_commit
 
@@ -87,13 +92,20 @@ def save_new_user(
     return user
 
 
-def get_user_by_name(name: str) -> User:
-    """Return the account `name`; raise Refusal if there is none."""
+def query_own_users() -> QuerySet[User]:
+    """Return the accounts of the site's own people. Guest accounts are managed under Lending."""
+    return User.objects.exclude(identity__kind=Identity.Kind.GUEST)
+
+
+def get_user_by_name(name: str, *, with_guests: bool = False) -> User:
+    """Return the account `name`; raise Refusal if there is none, or if it is a guest's and these are not meant."""
     user = User.objects.filter(username=name).first()
     if user is None:
         refusal = not_found("user", name)
         refusal.hint = f"`{DMS} people list` shows the accounts; `{DMS} people add NAME` creates one"
         raise refusal
+    if not with_guests:
+        require_own_person(user)
     return user
 
 
@@ -106,9 +118,11 @@ def resolve_administrator_name(usual: str) -> str:
 
 
 def list_accounts() -> list[dict[str, Any]]:
-    """Return every account with its role, DID, teams, last login and limits."""
-    rows = User.objects.select_related("identity__holding__role", "identity__holding__token").order_by(
-        "username"
+    """Return the account of each of the site's people with its role, DID, teams, last login and limits."""
+    rows = (
+        query_own_users()
+        .select_related("identity__holding__role", "identity__holding__token")
+        .order_by("username")
     )
     teams: dict[int, list[str]] = {}
     for membership in TeamMembership.objects.select_related("team__organisation").order_by("team__name"):
@@ -179,7 +193,7 @@ def set_user_active(user: User, active: bool, *, by: Identity | None = None) -> 
     """Disable an account at once, or enable it again; raise Refusal for the last administrator.
 
     A disabled account loses its rights, the rights it delegated, its logins and its open invitations. An enabled
-    account gets its role back.
+    account gets its role back. A guest account's agreement ends, so enabling it only lets it fetch its results again.
     """
     holding = getattr(user.identity, "holding", None)
     if holding is not None:
@@ -187,6 +201,8 @@ def set_user_active(user: User, active: bool, *, by: Identity | None = None) -> 
     with transaction.atomic():
         if not active:
             require_another_administrator(user)
+        if user.identity.is_guest_account:
+            _apply_to_agreement(user.identity, active=active, by=by or get_site_identity())
         user.is_active = active
         user.save(update_fields=["is_active"])
         if active:
@@ -196,6 +212,19 @@ def set_user_active(user: User, active: bool, *, by: Identity | None = None) -> 
             _revoke_user_access(user)
         announce_account_change(user.pk)
     return user
+
+
+def _apply_to_agreement(guest: Identity, *, active: bool, by: Identity) -> None:
+    agreement = query_guest_agreements().filter(identity=guest).first()
+    if agreement is None:
+        if active:
+            raise Refusal(
+                "not_found", f"the guest {guest} has been removed", status=404, hint="send them a new link"
+            )
+    elif not active:
+        end_guest_agreement(agreement, timezone.now(), by=by)
+    elif agreement.identity.is_disabled:
+        unblock_guest_account(agreement, timezone.now(), by=by)
 
 
 def _revoke_user_access(user: User) -> None:

@@ -13,6 +13,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import authorize, get_api_scope
 from node.actors.dispatch import build_unauthorized_refusal
 from node.actors.rules.parsing import find_unstorable_value
+from node.guests.agreement_selectors import find_agreement_refusal
 
 
 class Holds(BasePermission):
@@ -38,7 +39,9 @@ class Holds(BasePermission):
         elif path:
             decision = authorize(identity, path)
             if not decision.allowed:
-                raise build_unauthorized_refusal(str(identity), path, decision.why)
+                raise find_agreement_refusal(identity, path) or build_unauthorized_refusal(
+                    str(identity), path, decision.why
+                )
         return True
 
 

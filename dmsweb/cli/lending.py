@@ -1,4 +1,4 @@
-"""`lending`: shows what runs here for other sites, and pauses that."""
+"""`lending`: shows what runs here for guests, and pauses that."""
 
 import shlex
 from collections.abc import Mapping
@@ -14,6 +14,7 @@ from dmsweb.cli.common.impact import confirm_data_loss
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import Output, build_table
 from dmsweb.cli.common.session import Session, cli_command, make_yes_option
+from dmsweb.cli.machines.guest_accounts import print_guest_accounts
 from dmsweb.client import answers
 from node.machines.rules.binding import format_port_binding
 from node.machines.rules.quantities import format_byte_size
@@ -23,10 +24,11 @@ from node.pages.rules.states import get_state_label
 
 @cli_command(
     "lending",
-    help="Show what runs on this site's machines for other sites. With pause, take no new work from them until "
+    help="Show what runs on this site's machines for guests. With pause, take no new work from them until "
     "resume. With --now, their running work is evicted, too. The people of this site are not affected. "
-    "With clean, remove all that the ended site SITE has left here. "
-    "With clear-caches, clear the caches of other sites' jobs, or only those of SITE.",
+    "With clean, remove all that SITE has left here after the end of its agreement. "
+    "With clear-caches, clear the caches of guests' jobs, or only those of SITE. "
+    "SITE is another site or a guest account.",
 )
 @click.argument("action", type=click.Choice(["pause", "resume", "clean", "clear-caches"]), required=False)
 @click.argument("site", required=False)
@@ -55,7 +57,7 @@ def lending(
         raise click.UsageError("--node goes with `lending pause`, `lending resume` or `lending clear-caches`")
     if action == "clean":
         if not site:
-            raise click.UsageError(f"name the site: {DMS} lending clean SITE")
+            raise click.UsageError(f"name the guest: {DMS} lending clean SITE")
         _clean_up_after_site(session, site, dry_run=dry_run)
         return
     if dry_run:
@@ -100,9 +102,11 @@ def _print_leftovers(leftovers: answers.Leftovers, disks: list[answers.SiteDisk]
     _print_disks(disks, out)
     out.print_line(f"deployments: {', '.join(leftovers['Deployments']) or 'none'}")
     if results := leftovers.get("UnfetchedResults"):
-        out.print_line(f"{leftovers['Site']} loses {results}; its site can still fetch them")
+        out.print_line(f"{leftovers['Site']} loses {results}; until then, they can be fetched")
     out.print_line(f"volumes: {', '.join(leftovers['Volumes']) or 'none'}")
     out.print_line(f"images that nobody else uses: {', '.join(leftovers['Images']) or 'none'}")
+    if leftovers.get("Account"):
+        out.print_line("the account, with its schedules, secrets, datasets and computers")
 
 
 def _print_disks(disks: list[answers.SiteDisk], out: Output) -> None:
@@ -128,7 +132,7 @@ def _print_lending(response: answers.LendingResponse, out: Output) -> None:
     if response["Paused"]:
         out.print_line(f"{response['PausedBy']} has paused lending; {DMS} lending resume ends the pause")
     elif not machines or not all(machine["Draining"] for machine in machines):
-        out.print_line(f"this site lends to {', '.join(response['Sites']) or 'no other site yet'}")
+        out.print_line(f"this site lends to {', '.join(response['Sites']) or 'nobody yet'}")
     for machine in machines:
         out.print_line(_describe_machine(machine))
     rows = [
@@ -158,12 +162,16 @@ def _print_lending(response: answers.LendingResponse, out: Output) -> None:
         out.print_table(build_table(["id", "name", "for", "machine", "state", "size"], rows))
     if ports := [_build_port_row(port) for port in response.get("Ports", ())]:
         out.print_table(build_table(["port", "open to", "name", "service", "for", "machine"], ports))
-    disks = response.get("Disk", [])
+    disks, accounts = response.get("Disk", []), response.get("Accounts", [])
+    print_guest_accounts(out, accounts)
     _print_disks(disks, out)
-    for disk in disks:
-        if disk["Ended"]:
-            command = f"{DMS} lending clean {shlex.quote(disk['Site'])}"
-            out.print_line(f"the agreement with {disk['Site']} has ended; {command} removes its files")
+    former_guests = {disk["DID"]: disk["Site"] for disk in disks if disk["Ended"]} | {
+        account["DID"]: account["Name"] for account in accounts if account["State"] == "agreement_ended"
+    }
+    for name in former_guests.values():
+        out.print_line(
+            f"the agreement with {name} has ended; {DMS} lending clean {shlex.quote(name)} removes its files"
+        )
 
 
 def _build_port_row(port: answers.GuestPort) -> list[str]:

@@ -21,7 +21,7 @@ from deployments.schedules.selectors import list_schedules
 from deployments.secrets.selectors import secrets_visible_to
 from deployments.selectors import list_deployments
 from deployments.volumes.selectors import volumes_visible_to
-from dmsweb.accounts.models import User
+from dmsweb.accounts.services import query_own_users
 from dmsweb.pages.admin.ports import is_port_in_use
 from dmsweb.pages.navigation import DEPLOYMENTS, build_navigation
 from node.actors.invocation import can_invoke
@@ -174,7 +174,7 @@ def _search_each_kind(identity: Identity, query: str) -> Iterator[SearchGroup]:
         list_url = reverse("people")
         hits = [
             SearchHit(user.username, list_url)
-            for user in _list_best_matches(User.objects.all(), query, "username")
+            for user in _list_best_matches(query_own_users(), query, "username")
         ]
         yield SearchGroup("People", "user", hits, list_url)
 

@@ -4,7 +4,8 @@ from django.urls import include, path
 
 from deployments.consent.views import work_places
 from deployments.costs.views.prices import price_limit
-from deployments.lending.views import clean_up_after_site, lending
+from deployments.guests.views import clean_up_after_guest
+from deployments.lending.views import lending
 from deployments.quotas.views import quota_page
 from dmsweb.accounts import views as people
 from dmsweb.accounts.device.views import device
@@ -33,7 +34,7 @@ urlpatterns = [
     path("client/", show_client_setup, name="client"),
     path("client/<str:filename>", download_client_wheel, name="client-wheel"),
     path("lending/", lending, name="lending"),
-    path("lending/clean/<str:did>/", clean_up_after_site, name="lending-clean"),
+    path("lending/clean/<str:did>/", clean_up_after_guest, name="lending-clean"),
     path("account/quota/", quota_page, name="quota"),
     path("account/price/", price_limit, name="price-limit"),
     path("account/machines/", work_places, name="work-places"),

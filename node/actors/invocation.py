@@ -26,6 +26,7 @@ from node.actors.registry import Call
 from node.actors.rules.envelope import Envelope
 from node.actors.rules.headers import IdempotencyKey
 from node.actors.rules.message import Message
+from node.guests.agreement_selectors import find_agreement_refusal
 from node.logger.rules import context
 from node.models import Node
 from node.peers.services.sending import refuse_outdated_sender
@@ -57,7 +58,9 @@ def invoke(
     clear_rights_cache(identity)
     decision = authorize(identity, path)
     if not decision.allowed:
-        refusal = build_unauthorized_refusal(identity.name or identity.did, path, decision.why)
+        refusal = find_agreement_refusal(identity, path) or build_unauthorized_refusal(
+            identity.name or identity.did, path, decision.why
+        )
         audit_invocation(
             identity.did,
             path,

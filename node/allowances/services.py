@@ -73,7 +73,7 @@ def build_allowance_hint(node: Node, requester: Identity) -> AllowanceHint:
 def build_guest_allowance_hint(name: str, option: str = "") -> AllowanceHint:
     """Return who can give other sites an allowance on the node of this name. `option` is the command's `--node`."""
     return AllowanceHint(
-        EVERYBODY, f"an administrator of {name} (other sites need an allowance for everybody)", option
+        EVERYBODY, f"an administrator of {name} (guests need an allowance for everybody)", option
     )
 
 
@@ -166,7 +166,7 @@ def _resolve_holder(requester: Identity, key: str) -> tuple[Identity | None, Tea
         raise Refusal(
             "not_a_person",
             f"{person} is not a person of this site",
-            hint="name people or teams with --for; other sites need an allowance for everybody (--for everybody)",
+            hint="name people or teams with --for; guests need an allowance for everybody (--for everybody)",
         )
     return person, None
 

@@ -42,7 +42,7 @@ class FirewallRuleRequest(OnNode):
         alias="For",
         max_length=160,
         pattern=r"^[^\x00]*$",
-        description="guests (all other sites), own (the people of this site), or the name or DID of one site.",
+        description="guests (all of them), own (the people of this site), or the name or DID of one guest.",
     )
     reach: Literal["everything", "internet", "nothing", "usual"] | None = Field(
         None,

@@ -21,6 +21,7 @@ from node.firewall.rules.policy import (
     parse_opening,
 )
 from node.firewall.rules.standing import FirewallStatus, State
+from node.guests.agreement_selectors import find_guest_agreement
 from node.machines.services.hardware import record_node_event
 from node.machines.signals import capacity_freed
 from node.models import FirewallRule, Node
@@ -36,7 +37,7 @@ from node.wake import enqueue_on_commit, format_node_queue
 
 CHECK_TASK: Final = "workers.tasks.firewall.look"
 EVENT: Final = "firewall"
-SUBJECTS: Final = f"write {GUESTS}, {OWN}, or the name or DID of a site ({DMS} machines peers list)"
+SUBJECTS: Final = f"write {GUESTS}, {OWN}, or the name or DID of one guest ({DMS} machines peers list)"
 
 
 def record_firewall_verification(node: Node, verification: FirewallVerification) -> None:
@@ -132,11 +133,13 @@ def _resolve_subject(node: Node, whom: str) -> str:
     if whom in DEFAULT_REACH or FirewallRule.objects.filter(node=node, whom=whom).exists():
         return whom
     try:
+        if agreement := find_guest_agreement(whom):
+            return agreement.identity.did
         site = find_site(whom)
     except Refusal as ambiguity:
         raise _build_rule_refusal("For", ambiguity.detail, ambiguity.hint) from None
     if site is None:
-        raise _build_rule_refusal("For", f"no known site is called {whom!r}", SUBJECTS)
+        raise _build_rule_refusal("For", f"no known site or guest account is called {whom!r}", SUBJECTS)
     return site.did
 
 

@@ -16,6 +16,7 @@ from node.actors import invocation
 from node.firewall.behaviors import ACCEPT, SET, STATUS, FirewallResponse
 from node.firewall.rules.policy import EXAMPLES, GUESTS, OWN, REACH_DESCRIPTIONS
 from node.firewall.rules.standing import COVER
+from node.guests.agreement_selectors import query_guest_agreements
 from node.models import Node, Peer
 from node.pages.forms import BehaviorForm
 from node.pages.requests import (
@@ -79,9 +80,9 @@ def node_firewall(request: HttpRequest, pk: str) -> HttpResponse:
     assert isinstance(firewall, FirewallResponse)
     may_set, names = invocation.can_invoke(identity, SET), SiteNames()
     # A site that has left may still have a rule.
-    peer_dids = Peer.objects.values_list("did", flat=True) if may_set else ()
+    guest_dids = _list_guest_dids() if may_set else []
     sites = dict.fromkeys(
-        (*peer_dids, *(rule.subject for rule in firewall.rules if rule.subject not in TITLES))
+        (*guest_dids, *(rule.subject for rule in firewall.rules if rule.subject not in TITLES))
     )
     context = {
         "node": node,
@@ -97,6 +98,11 @@ def node_firewall(request: HttpRequest, pk: str) -> HttpResponse:
         "form": invalid_form or FirewallRuleForm(),
     }
     return render(request, "firewall/page.html", context, status=422 if invalid_form else 200)
+
+
+def _list_guest_dids() -> list[str]:
+    accounts = query_guest_agreements().values_list("identity__did", flat=True)
+    return [*Peer.objects.values_list("did", flat=True), *accounts]
 
 
 def _handle_post(request: HttpRequest, node: Node) -> FirewallRuleForm | None:

@@ -30,6 +30,11 @@ class GuestAgreement(Recorded):
     def __str__(self) -> str:
         return f"agreement with {self.identity}"
 
+    @property
+    def ends_at(self) -> datetime:
+        """When the agreement has ended, or else when it will."""
+        return self.ended_at or self.expires_at
+
     def is_in_force(self, now: datetime) -> bool:
         """Say whether the guest may run work."""
         return self.ended_at is None and now < self.expires_at

@@ -23,11 +23,13 @@ from node.notices.services import (
     mark_cause_resolved,
     mark_causes_resolved_except,
     notify_operators,
+    notify_person,
     notify_uninformed_operators,
 )
 from node.pages.rules.formats import format_time_span
 from node.peers.selectors.agreements import load_peer_agreements
 from node.peers.selectors.names import derive_peer_identity_name
+from node.selectors import get_own_site_name
 from node.workers.selectors import find_silence_start, measure_periodic_delay_s
 
 # A site that restarts misses one hello, or two.
@@ -158,6 +160,14 @@ def notify_expiring_grants(now: datetime) -> None:
         title = f"A grant to {row.owner} ends {_format_time(row.expires_at)}"
         text = f"Renew it on the page, or with {DMS} people cap renew {row.pk}."
         notify_operators(Kind.EXPIRING, key=f"grant:{row.pk}", title=title, text=text, path=GRANTS_PAGE)
+        if row.owner.is_guest_account:
+            notify_person(
+                row.owner,
+                Kind.NEARLY_USED,
+                key=f"grant:{row.pk}",
+                title=f"Your agreement with {get_own_site_name()} ends {_format_time(row.expires_at)}",
+                text="Your work then stops. Ask the owner of the machines to extend it.",
+            )
     context = get_site_context()
     held = [
         anchor

@@ -162,7 +162,7 @@ NOTICE_KIND_INFO: Final[Mapping[Kind, NoticeKindInfo]] = {
         "A certificate or grant is about to end", "certificate", Severity.WARNING, operators=True
     ),
     Kind.AGREEMENT_ENDED: NoticeKindInfo(
-        "A site has ended its agreement", "world", Severity.WARNING, operators=True
+        "The agreement with a site or a guest has ended", "world", Severity.WARNING, operators=True
     ),
     Kind.CONTRACT: NoticeKindInfo(
         "A site proposes, accepts or ends a contract", "certificate", Severity.WARNING, operators=True

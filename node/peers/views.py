@@ -19,6 +19,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import is_root
 from node.actors import invocation
 from node.firewall.selectors import compute_default_guest_reach
+from node.guests.agreement_selectors import list_guest_accounts
 from node.machines.selectors import WINDOWS
 from node.models import Outgoing, Peer, PeerEvent
 from node.pages.requests import flash_refusals, flash_success, invoke_as_user
@@ -74,6 +75,9 @@ def _render_peer_list(request: HttpRequest, status: int = 200, **more: Any) -> H
     query = f"?{request.GET.urlencode()}" if request.GET else ""
     context = {
         "listing": peer_listing,
+        "accounts": list_guest_accounts(timezone.now())
+        if invocation.can_invoke(identity, SEES_PEERS)
+        else [],
         "states": list(STATES),
         "live_url": f"{reverse('peers')}{query}",
         "note": request.GET.get("note", "")[:100],

@@ -25,6 +25,7 @@ from capabilities.token.waiver import waive_own_token
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 from node.actors.rules.shapes import Shaped
+from node.guests.agreements import extend_agreement_to_token
 from node.p2p.admission import REVOCATION
 from node.permissions.ways import WaysLeft, list_remaining_access_routes
 
@@ -353,7 +354,9 @@ def cap_renew(call: Call, request: CapRevokeRequest) -> CapTokensResponse:
     if not call.is_root and row.issuer != call.invoker.did:
         raise not_found("token", request.key or request.id)
     by = None if row.issuer == call.node.identity.did or call.is_root else call.invoker
-    return CapTokensResponse(token=TokenList((grants.renew_grant(row, by),)).document())
+    renewed = grants.renew_grant(row, by)
+    extend_agreement_to_token(renewed)
+    return CapTokensResponse(token=TokenList((renewed,)).document())
 
 
 def validate_key_did(did: str, field: str = "Who") -> None:

@@ -12,9 +12,9 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.rules.full_disk import find_engine_root
 from deployments.allocations.selectors import load_last_disk_use
-from deployments.lending.leftovers import is_ended_site
 from deployments.models import Allocation
 from deployments.rules.limits import CacheSize, Shortage, choose_caches_to_clear
+from node.guests.agreement_selectors import is_former_guest
 from node.machines.services.ledger import ledger
 from node.models import Node, Volume
 from node.statements import ClearingCause
@@ -60,7 +60,7 @@ def _find_expiry(cache: Volume) -> ClearingCause | None:
 
 
 def _has_left(owner: Identity) -> bool:
-    return not owner.user.is_active if owner.user else is_ended_site(owner)
+    return is_former_guest(owner) if owner.is_guest else owner.is_disabled
 
 
 def _iter_shortages(node: Node, caches: Sequence[Volume], shortfall_bytes: int) -> Iterator[Shortage]:

@@ -12,6 +12,7 @@ from capabilities.retention import apply_retention_rules
 from capabilities.rules.refusal import Refusal
 from capabilities.token.services import claim_expiry_warnings
 from deployments.engine.advance import deployment_advance, list_lost_node_deployments
+from deployments.guests.services import enforce_guest_agreements
 from deployments.machines.loss import record_lost_nodes
 from deployments.networks.client_services import disconnect_stale_clients
 from deployments.notices.alerts import (
@@ -56,10 +57,11 @@ def sample_hardware() -> None:
 @shared_task
 @run_exclusively
 def expire_commitments() -> None:
-    """Release the commits that have expired."""
+    """Release the commits that have expired, and stop the work of guest accounts whose agreements have."""
     gone = ledger.delete_expired_reservations(timezone.now())
     if gone:
         logger.info("%d commits have expired", gone)
+    enforce_guest_agreements(timezone.now())
 
 
 @shared_task(name="workers.tasks.monitor.nodes")

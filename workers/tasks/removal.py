@@ -6,7 +6,7 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from deployments.formats.bundle import FILES_VOLUME
-from deployments.lending.leftovers import LOG_CLEANUP_TASK
+from deployments.guests.leftovers import LOG_CLEANUP_TASK
 from deployments.models import ResultsVersion
 from deployments.removal.services import PURGE_TASK, purge_deleted_deployments
 from deployments.results.checkpoints import KEEP_RESULTS

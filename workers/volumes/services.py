@@ -22,10 +22,10 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.rules.full_disk import measure_free_bytes
 from deployments.formats.bundle import MANAGED_VOLUMES
-from deployments.lending.leftovers import is_ended_site
 from deployments.models import Allocation
 from deployments.rules import states
 from deployments.volumes.unnamed import VolumeBusyError
+from node.guests.agreement_selectors import is_former_guest
 from node.machines.rules.quantities import format_mebibytes
 from node.models import Node, Volume
 from node.volumes.person_keys import extract_owner_folder, split_person_key
@@ -263,7 +263,7 @@ def purge_deleted_volume(row: Volume) -> None:
     if error:
         logger.warning("deleting volume %s: %s; the next turn tries again", row.name, error)
         return
-    if row.owner and is_ended_site(row.owner):
+    if row.owner and is_former_guest(row.owner):
         # A person whose volumes were deleted during the agreement has left an empty folder, too.
         for keeper_folder in folder.parents[1].glob(f"{extract_owner_folder(folder.parent.name)}*"):
             with suppress(OSError):  # it has further volumes

@@ -30,7 +30,7 @@ from deployments.allocations.services.recovery import (
     wake_restarting_group,
 )
 from deployments.costs.rules.spans import SpanEnd
-from deployments.costs.services.meter import start_metering, stop_metering
+from deployments.costs.services.meter import get_billed_guest, start_metering, stop_metering
 from deployments.ensemble.model import AllocationType
 from deployments.models import LOCK_ORDER, RELATED_DEFERRED_FIELDS, Allocation, AllocationAttempt, Deployment
 from deployments.rules import states
@@ -196,7 +196,7 @@ def _store_starts(starts: Sequence[tuple[Allocation, StartedReport]], now: datet
             **build_initial_health_fields(resolve_health_check(own_check, image_check)),
         )
         AllocationAttempt.objects.filter(allocation=row.pk, ended_at=None).update(started_at=report.at)
-        if row.deployment.site:
+        if get_billed_guest(row):
             start_metering(row, report.at, now)
         event = ServiceStarted(row.name, row.node.name, failures=row.early_ends)
         record_timeline_event(
@@ -280,7 +280,7 @@ def _record_end_and_try_restart(
     restarts = verdict.status is not Status.COMPLETED and try_restart_allocation(
         row, cause=verdict.cause, failed=has_failed, detail=ending.detail, now=now
     )
-    if row.deployment.site and (not restarts or ending.cause in LATE_NOTICED_CAUSES):
+    if get_billed_guest(row) and (not restarts or ending.cause in LATE_NOTICED_CAUSES):
         ended_at = ending.at or (None if ending.cause in LATE_NOTICED_CAUSES else now)
         stop_metering(row, ended_at, _explain_span_end(row, ending.cause))
     return restarts

@@ -25,7 +25,7 @@ from deployments.costs.rules.lines import format_anonymous_person
 from deployments.costs.rules.spans import format_month, parse_month
 from deployments.costs.selectors import BillingSiteNames, require_known_site, resolve_site_did
 from deployments.costs.services import budgets
-from deployments.costs.services.prices import check_ensemble_price, set_price_limit
+from deployments.costs.services.prices import check_ensemble_price, find_price_limit, set_price_limit
 from deployments.rules.consent import Machines
 from deployments.submission.submitted_file import parse_submitted_file
 from node.actors.registry import Call, behavior
@@ -48,13 +48,11 @@ LIMIT_DESCRIPTION = (
 @behavior(LIST, request=CostsRequest, response=CostsResponse)
 def cost_list(call: Call, request: CostsRequest) -> CostsResponse:
     """Return the hours and the money that were given to other sites and taken from them in a month."""
-    month, site, names = (
-        parse_month(request.month, call.now),
-        resolve_site_did(request.site),
-        BillingSiteNames(),
-    )
-    rows = selectors.charges_visible_to(call.invoker, site)
-    shares = selectors.iter_cost_shares(rows, selectors.clip_span_to_now(month, call.now), request.by)
+    month, names = parse_month(request.month, call.now), BillingSiteNames()
+    # A guest account has costs only with this site, and must not learn which names exist here.
+    site = "" if call.invoker.is_guest_account else resolve_site_did(request.site)
+    period = selectors.clip_span_to_now(month, call.now)
+    shares = selectors.iter_visible_cost_shares(call.invoker, site, period, request.by)
     lines, total = selectors.select_largest_shares(shares, request.offset + request.limit)
     sites = [
         SiteCosts(
@@ -203,5 +201,6 @@ def deployment_price(call: Call, request: PriceRequest) -> PriceResponse:
 )
 def deployment_price_limit(call: Call, request: PriceLimitRequest) -> PriceResponse:
     """Set the amount for an hour above which you want to be asked before a deployment starts."""
-    limit = set_price_limit(call.invoker, request.limit)
+    set_price_limit(call.invoker, request.limit)
+    limit = find_price_limit(call.invoker)
     return PriceResponse(limit=limit.document() if limit else {})

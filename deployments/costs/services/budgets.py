@@ -140,18 +140,18 @@ def require_budget(
 ) -> None:
     """Raise Refusal if the budget of a person, or of the team for which they deploy, is used up.
 
-    Only then is `is_free` asked whether the work stays on this site, where it costs nothing.
+    Only then is `is_free` asked whether the work stays on this site, where it costs only guest accounts anything.
     """
     budgets = Budget.objects.filter(Q(identity=owner) | Q(team=team_id) if team_id else Q(identity=owner))
-    hint = (
-        f"use only this site's machines (--own-machines), or ask an operator for more: {DMS} costs budget set"
-    )
+    hint = f"ask an operator for more: {DMS} costs budget set"
+    if not owner.is_guest_account:
+        hint = f"use only this site's machines (--own-machines), or {hint}"
     reasons = tuple(
         Reason("budget", f"the budget is used up: {usage.words}", hint=hint)
         for usage in compute_budget_usage(budgets, now)
         if usage.percent >= 100
     )
-    if reasons and not is_free():
+    if reasons and (owner.is_guest_account or not is_free()):
         raise Refusal(USED_UP, reasons[0].message, status=409, hint=hint, reasons=reasons)
 
 

@@ -23,12 +23,12 @@ def format_charge_key(instance: Allocation) -> str:
     return f"{instance.name}~{instance.round}"
 
 
-def build_instance_charge(instance: Allocation, number: int, span: Span) -> Charge:
-    """Return a span of an instance that runs for or on another site, not stored, and without its person."""
+def build_instance_charge(instance: Allocation, site: str, number: int, span: Span) -> Charge:
+    """Return a span of an instance that runs for or on `site`, not stored, and without its person."""
     deployment, tariff = instance.deployment, Tariff.parse(instance.tariff)
     return Charge(
-        site=deployment.site or instance.node.site,
-        given=bool(deployment.site),
+        site=site,
+        given=not instance.node.site,
         kind=ChargeKind.WORK,
         subject=deployment.pk,
         key=format_charge_key(instance),

@@ -140,7 +140,7 @@ class ContractCoverage:
     def for_request(cls, owner: Identity, dids: Collection[str], now: datetime) -> ContractCoverage:
         """Return the cover for a request. Contracts that this site does not have are those with other providers."""
         rows = list(Contract.objects.filter(pk__in=dids).order_by("ends_at", "pk")) if dids else []
-        as_provider = owner.kind == Identity.Kind.PEER
+        as_provider = owner.is_guest
         rows = [row for row in rows if row.given == as_provider]
         if not as_provider:
             return cls(elsewhere=_find_elsewhere_reason(rows, now))

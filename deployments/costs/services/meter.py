@@ -3,7 +3,8 @@
 The transaction that records a start or an end also writes the span, so a killed worker loses nothing. A span goes on
 while its instance restarts, because that keeps its resources. It does not go on while the machine is off or suspended.
 
-On the orchestrator, the price is that of this site's own copy of the bid or the contract.
+On the orchestrator, the price is that of this site's own copy of the bid or the contract. A guest account has no meter
+of its own: its charges are the provider's, with its DID in the place of a site's.
 """
 
 import functools
@@ -22,6 +23,7 @@ from django.db.models import Max, Q, QuerySet
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.rules.units import GIB
+from capabilities.services import get_did_suffix
 from deployments.costs.rules.amounts import EXACT, ChargeKind
 from deployments.costs.rules.spans import (
     CLOCK_SKEW_MAX_S,
@@ -80,12 +82,22 @@ def _query_spans(deployment_id: str) -> QuerySet[Charge]:
     return Charge.objects.filter(subject=deployment_id, given=True, kind=ChargeKind.WORK)
 
 
+def get_billed_guest(instance: Allocation) -> str:
+    """Return the DID of the site or guest account that pays for an instance on this site; empty if nobody does."""
+    return instance.deployment.site or (instance.owner.did if instance.owner.is_guest_account else "")
+
+
+def _attribute_to_account(charge: Charge, guest: Identity) -> None:
+    """Let a guest account see a charge, and count it against its budget."""
+    charge.owner, charge.person, charge.person_name = guest, get_did_suffix(guest.did), str(guest)
+
+
 def start_metering(instance: Allocation, at: datetime, now: datetime) -> None:
-    """Begin a span for an instance of a job, unless one goes on."""
-    clock, deployment = read_clock(), instance.deployment
+    """Begin a span for an instance of a guest, unless one goes on."""
+    clock, deployment, guest_did = read_clock(), instance.deployment, get_billed_guest(instance)
     last = (
         _query_spans(deployment.pk)
-        .filter(site=deployment.site, key=format_charge_key(instance))
+        .filter(site=guest_did, key=format_charge_key(instance))
         .order_by("number")
         .last()
     )
@@ -94,18 +106,20 @@ def start_metering(instance: Allocation, at: datetime, now: datetime) -> None:
             return
         last.end_reason = SpanEnd.OFFLINE
         _close_span(last, None, clock)
-    floor = max(
-        load_billed_until(deployment.site, now), last.end if last else to_epoch_second(instance.created_at)
-    )
+    floor = max(load_billed_until(guest_did, now), last.end if last else to_epoch_second(instance.created_at))
     start, booted = compute_span_start(at.timestamp(), floor, clock)
-    charge = build_instance_charge(instance, last.number + 1 if last else 0, Span(start))
-    charge.person, charge.boot, charge.booted = deployment.person, clock.boot, booted
-    charge.person_name = Job.objects.values_list("person_name", flat=True).get(pk=deployment.pk)
+    charge = build_instance_charge(instance, guest_did, last.number + 1 if last else 0, Span(start))
+    charge.boot, charge.booted = clock.boot, booted
+    if deployment.site:
+        charge.person = deployment.person
+        charge.person_name = Job.objects.values_list("person_name", flat=True).get(pk=deployment.pk)
+    else:
+        _attribute_to_account(charge, instance.owner)
     store_charges([charge])
 
 
 def stop_metering(instance: Allocation, at: datetime | None, reason: SpanEnd | None = None) -> None:
-    """End the span of a job's instance at the time that its executor names; None if nobody knows that time."""
+    """End the span of a guest's instance at the time that its executor names; None if nobody knows that time."""
     for charge in _query_spans(instance.deployment_id).filter(allocation=instance.pk, end=OPEN):
         clock, last_beat = read_clock(), instance.node.last_seen_at
         charge.end_reason = reason
@@ -193,9 +207,8 @@ def list_span_ends_to_report(deployment_id: str) -> list[tuple[str, int, str]]:
 def reconcile_meters(node: Node, now: datetime) -> None:
     """On a node, meter what runs without a span, as after an upgrade, and follow a clock that was set."""
     open_spans = Charge.objects.filter(end=OPEN, given=True, kind=ChargeKind.WORK)
-    running = Allocation.objects.filter(node=node, status=Allocation.Status.RUNNING).exclude(
-        deployment__site=""
-    )
+    is_billed = ~Q(deployment__site="") | Q(owner__kind=Identity.Kind.GUEST)
+    running = Allocation.objects.filter(is_billed, node=node, status=Allocation.Status.RUNNING)
     unmetered = running.exclude(pk__in=open_spans.values("allocation"))
     for key, deployment_id in unmetered.values_list("pk", "deployment"):
         with transaction.atomic():
@@ -348,7 +361,7 @@ def _iter_changed_charges(
 
 
 def _build_charge(instance: Allocation, number: int, span: Span) -> Charge:
-    charge = build_instance_charge(instance, number, span)
+    charge = build_instance_charge(instance, instance.node.site, number, span)
     charge.owner, charge.person_name = instance.owner, str(instance.owner)
     charge.person, charge.team_id = (
         derive_person_key(instance.owner.did, charge.site),
@@ -388,8 +401,10 @@ def _get_volume_key(charge: Charge) -> tuple[str, bool, str, str]:
 
 
 def _iter_volume_charges() -> Iterator[Charge]:
-    """Yield a charge without a time for each volume that is stored for or on another site at a price."""
-    rows = Volume.objects.filter(Q(owner__kind=Identity.Kind.PEER) | ~Q(node__site=""), used_bytes__gt=0)
+    """Yield a charge without a time for each volume that is stored for a guest or on another site at a price."""
+    rows = Volume.objects.filter(
+        Q(owner__kind__in=Identity.GUEST_KINDS) | ~Q(node__site=""), used_bytes__gt=0
+    )
     # The provider deletes these when it needs their space.
     rows = rows.exclude(name__in=(COPIES_VOLUME, JOB_CACHE_VOLUME))
     rate_on = functools.cache(_find_volume_rate)
@@ -418,6 +433,8 @@ def _iter_volume_charges() -> Iterator[Charge]:
             last = Deployment.objects.filter(allocations=row.last_allocation)
             charge.owner, charge.person_name = row.owner, str(row.owner)
             charge.team_id = last.values_list("team", flat=True).first()
+        elif row.owner and row.owner.is_guest_account:
+            _attribute_to_account(charge, row.owner)
         yield charge
 
 

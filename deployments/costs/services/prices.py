@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from decimal import Decimal
 from typing import Any
 
 from capabilities.models import Identity, Team
@@ -20,7 +21,8 @@ from deployments.submission.submitted_file import SubmittedFile
 from deployments.versions.selectors import load_scaled_ensemble
 from node.machines.services.hardware import usage_of
 from node.models import Node
-from node.profile.rules.money import HourlyTotal, InvalidSettingError, Money, Rates, parse_money_or_none
+from node.profile.rules.money import FREE, HourlyTotal, InvalidSettingError, Money, Rates, parse_money_or_none
+from node.profile.services import find_node_rates
 
 NOT_PLACED = "no machine has capacity now, so nobody knows the price yet"
 AGREE = 'send "Agreed": true to deploy it all the same'
@@ -36,9 +38,27 @@ class PriceConfirmation:
 
 
 def find_price_limit(identity: Identity) -> Money | None:
-    """Return the amount above which a person wants to be asked; None if they never do."""
-    row = PriceLimit.objects.filter(identity=identity).first()
-    return Money.parse({"amount": row.amount, "currency": row.currency}) if row else None
+    """Return the amount above which a person wants to be asked; None if they never do.
+
+    A guest account has not accepted any price by joining. So it is asked about all costs until it sets a limit.
+    """
+    if row := PriceLimit.objects.filter(identity=identity).first():
+        return Money.parse({"amount": row.amount, "currency": row.currency})
+    return Money(Decimal(0), "") if identity.is_guest_account and _has_priced_machine() else None
+
+
+def _has_priced_machine() -> bool:
+    rates = map(find_node_rates, Node.objects.filter(left_at=None).only("price"))
+    return any(rate and rate.words != FREE for rate in rates)
+
+
+def describe_price_limit(limit: Money) -> str:
+    """Return why a person is asked, to follow the price."""
+    return (
+        f"your limit is {limit.words} an hour"
+        if limit.amount
+        else "you are asked before any work that costs money"
+    )
 
 
 def set_price_limit(identity: Identity, value: Mapping[str, str]) -> Money | None:
@@ -79,9 +99,9 @@ def check_plan_price(limit: Money | None, placement_plan: PlacementPlan, times: 
     reason, price = "", placement_plan.price.multiply(times)
     if price.is_above_limit(limit):
         costs = "it costs" if times == 1 else f"{times:,} tasks at once cost"
-        reason = f"{costs} {price.words}; your limit is {limit.words} an hour"
+        reason = f"{costs} {price.words}; {describe_price_limit(limit)}"
     elif not placement_plan.placeable and placement_plan.would_queue:
-        reason = f"{NOT_PLACED}; your limit is {limit.words} an hour"
+        reason = f"{NOT_PLACED}; {describe_price_limit(limit)}"
     return PriceConfirmation(limit, price, reason)
 
 

@@ -11,6 +11,7 @@ from urllib.parse import urlencode
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
 from django.core.paginator import Paginator
+from django.db.models import Q
 from django.http import Http404, HttpRequest, HttpResponse, HttpResponseBase
 from django.shortcuts import redirect, render
 from django.urls import reverse
@@ -100,7 +101,9 @@ def costs(request: HttpRequest) -> HttpResponseBase:
     if request.GET.get("as") == "csv":
         lines = (
             build_cost_line(share, names).wire()
-            for share in selectors.iter_cost_shares(rows, selectors.clip_span_to_now(month, now), by)
+            for share in selectors.iter_visible_cost_shares(
+                viewer, site, selectors.clip_span_to_now(month, now), by
+            )
         )
         return build_csv_response(
             iter_month_csv_rows(format_month(month), by, lines), f"costs-{format_month(month)}-{by}", LIST
@@ -108,7 +111,10 @@ def costs(request: HttpRequest) -> HttpResponseBase:
     number = Paginator(range(OFFSET_MAX), PAGE_ROWS).get_page(request.GET.get("page")).number
     query = {"Month": format_month(month), "Site": site, "By": by, "Limit": PAGE_ROWS}
     response = invoke_as_user(request, LIST, query | {"Offset": (number - 1) * PAGE_ROWS})
-    charts = _build_charts(selectors.sum_charges_by_day(rows, month, now), month)
+    days = selectors.sum_charges_by_day(rows, month, now)
+    if viewer.is_guest_account:  # it has taken what this site has given
+        days = {not as_provider: sums for as_provider, sums in days.items()}
+    charts = _build_charts(days, month)
     charted = next((key for key in charts if key == request.GET.get("chart")), next(iter(charts), ""))
     linked = [line["ID"] for line in response["Lines"] if by is LinesBy.DEPLOYMENT]
     peer = names.find_peer(site) if response["Whole"] else None
@@ -117,6 +123,7 @@ def costs(request: HttpRequest) -> HttpResponseBase:
         "before": format_month(compute_month_span(month.start - 1)),
         "following": format_month(compute_month_span(month.end)) if month.end <= to_epoch_second(now) else "",
         "whole": response["Whole"],
+        "is_guest": viewer.is_guest_account,
         "site": site,
         "other": names.name(site) if site and (response["Whole"] or response["Sites"]) else "",
         "peer": peer,
@@ -270,7 +277,9 @@ def budgets(request: HttpRequest) -> HttpResponse:
         except Refusal as refusal:
             error = refusal.detail_with_hint
     may_set = invocation.can_invoke(viewer, BUDGET_SET)
-    people = Identity.objects.filter(kind=Identity.Kind.USER).order_by("name")
+    people = Identity.objects.filter(Q(kind=Identity.Kind.USER) | Q(guest_agreement__isnull=False)).order_by(
+        "name"
+    )
     context = {
         "budgets": list_visible_budget_usage(viewer, timezone.now()),
         "holders": [*map(str, people), *map(str, Team.objects.select_related("organisation"))]

@@ -94,7 +94,7 @@ def _resolve_token_owner(call: Call, name: str) -> User:
             status=403,
             hint="leave User out to manage your own tokens",
         )
-    return services.get_user_by_name(name)
+    return services.get_user_by_name(name, with_guests=True)
 
 
 @behavior(

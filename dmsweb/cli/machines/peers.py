@@ -7,9 +7,10 @@ import click
 from capabilities.rules.product import DMS
 from dmsweb.cli.common.behavior_commands import Cells, call_and_print, call_and_print_table
 from dmsweb.cli.common.impact import is_at_terminal, print_remaining_access
-from dmsweb.cli.common.output import EXIT_FAILED, Output, build_table
+from dmsweb.cli.common.output import EXIT_FAILED, NOTHING, Output, build_table
 from dmsweb.cli.common.session import Session, cli_command, create_command_group
 from dmsweb.cli.machines.connection import connect_option, list_consent_options, settle_consent
+from dmsweb.cli.machines.guest_accounts import print_guest_accounts
 from dmsweb.cli.machines.machine import propose_onboarding
 from dmsweb.client import answers
 from node.pages.rules.states import derive_site_state, get_state_label
@@ -22,9 +23,26 @@ peers = create_command_group(
 )
 
 
-@cli_command("list", help="List the sites that this site knows, and whether they answer.", group=peers)
-@call_and_print_table("/dms/node/peers/list", "Peers", paged=True)
-def listing(peer: answers.PeerEntry) -> Cells:
+@cli_command(
+    "list", help="List the known sites and whether they answer, and the guest accounts.", group=peers
+)
+def listing(session: Session) -> None:
+    response = session.whole("/dms/node/peers/list", "Peers")
+
+    def render(out: Output) -> None:
+        sites, accounts = (
+            [_build_site_cells(peer) for peer in response["Peers"]],
+            response.get("Accounts", []),
+        )
+        if sites or not accounts:
+            headers = list(sites[0]) if sites else []
+            out.print_table(build_table(headers, [list(cells.values()) for cells in sites]), NOTHING)
+        print_guest_accounts(out, accounts)
+
+    session.show(response, render)
+
+
+def _build_site_cells(peer: answers.PeerEntry) -> Cells:
     return {
         "name": peer["name"] or peer["did"][-12:],
         "state": get_state_label(
@@ -111,7 +129,7 @@ def _print_ping_result(out: Output, response: answers.PingResponse) -> None:
         out.print_line(response["Clock"])
 
 
-@cli_command("block", help="Refuse a site's messages, and send it none.", group=peers)
+@cli_command("block", help="Refuse the messages of a site or a guest account, and send it none.", group=peers)
 @click.argument("did", metavar="SITE")
 @click.option("--reason", default="", help="Shown to the site when its messages are refused.")
 @call_and_print("/dms/node/peers/block", DID="did", Reason="reason")
@@ -119,7 +137,9 @@ def block(out: Output, answer: answers.BlockResponse) -> None:
     print_remaining_access(out, f"blocked {answer['DID']}", answer.get("Ways", ()))
 
 
-@cli_command("unblock", help="Unblock a site; it gets its earlier rights back.", group=peers)
+@cli_command(
+    "unblock", help="Unblock a site or a guest account; it gets its earlier rights back.", group=peers
+)
 @click.argument("did", metavar="SITE")
 @call_and_print("/dms/node/peers/unblock", DID="did")
 def unblock(answer: answers.BlockResponse) -> str:
@@ -159,13 +179,15 @@ def discard(number: int) -> str:
 
 
 @cli_command(
-    "end", help="End the agreement with a site. It stays out until it is invited again.", group=peers
+    "end",
+    help="End the agreement with a site or a guest account. It stays out until it is invited again.",
+    group=peers,
 )
 @click.argument("did", metavar="SITE")
 @call_and_print("/dms/node/peers/end", DID="did")
 def end(out: Output, answer: answers.PeerEndResponse) -> None:
     out.print_line(f"ended the agreement with {answer['DID']}; {answer['Revoked']} token(s) revoked")
-    out.log("the site stays out until it is invited again; its work here is stopped")
+    out.log("it stays out until it is invited again; its work here is stopped")
     if inviter := answer.get("InvitedBy"):
         out.log(f"{describe_remaining_membership(inviter)}.")
 

@@ -39,6 +39,7 @@ lazy from capabilities.token import services as grants
 lazy from capabilities.token import waiver
 lazy from capabilities.token.delegation import delegate_received_tokens
 lazy from capabilities.token.rules.tokens import TokenList
+lazy from node.guests.agreements import extend_agreement_to_token
 lazy from node.permissions.behaviors import get_issued_token_row
 
 if TYPE_CHECKING:
@@ -204,6 +205,7 @@ def renew(session: Session, number: int) -> None:
     set_up_account_services(session)
     row = get_issued_token_row(number, "")
     token = grants.renew_grant(row, key=_load_signer(session, row.context) if row.context else None)
+    extend_agreement_to_token(token)
     record_cli_audit("/dms/cap/renew", {"ID": number})
     session.output.print_json(TokenList((token,)).document())
 

@@ -156,6 +156,7 @@ FAILURES_SHOWN_APART: Final[Mapping[str, str]] = {
     "stopped_by_lender": "stopped_by_lender",
     "ended_with_agreement": "agreement_ended",
     "site_agreement_ended": "agreement_ended",
+    "guest_agreement_ended": "agreement_ended",
 }
 
 ACTIONS: Final[Mapping[str, ActionDisplay]] = {

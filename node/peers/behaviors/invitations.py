@@ -14,6 +14,8 @@ from capabilities.token.rules.tokens import TokenList
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
 from node.actors.rules.shapes import Shaped
+from node.guests.agreement_selectors import find_guest_agreement
+from node.guests.agreements import end_guest_agreement
 from node.models import Invitation, Onboarding, Peer
 from node.peers.rules import invitations
 from node.peers.rules.addresses import RecordDocument, describe_clock_offset
@@ -172,13 +174,13 @@ class AcceptResponse(Message):
 
 
 class PeerEndRequest(Message):
-    """The site whose agreement ends."""
+    """The site or guest account whose agreement ends."""
 
-    did: str = Field(alias="DID", description="DID, or the name of a known site.")
+    did: str = Field(alias="DID", description="DID, or the name of a known site or a guest account.")
 
 
 class PeerEndResponse(Message):
-    """The site, which is no longer known here, and the number of its tokens that were revoked."""
+    """The site or guest account, and the number of its tokens that were revoked."""
 
     did: str = Field(alias="DID")
     revoked: int = Field(alias="Revoked")
@@ -317,7 +319,10 @@ def peers_accept(call: Call, request: AcceptRequest) -> AcceptResponse:
     audit="end the agreement with {DID:site}",
 )
 def peers_end(call: Call, request: PeerEndRequest) -> PeerEndResponse:
-    """End the agreement with another site: its tokens are revoked at once, and it is no longer known here."""
+    """End the agreement with another site or a guest account: its tokens are revoked at once, and its work stops."""
+    if agreement := find_guest_agreement(request.did):
+        revoked = end_guest_agreement(agreement, call.now, by=call.invoker)
+        return PeerEndResponse(did=agreement.identity.did, revoked=revoked)
     named = find_site(request.did)
     peer = peers_visible_to(call.invoker).filter(pk=named.pk).first() if named else None
     if peer is None:

@@ -9,6 +9,8 @@ from capabilities.rules.refusal import Refusal
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 from node.actors.rules.shapes import Shaped
+from node.guests.agreement_selectors import find_guest_agreement
+from node.guests.agreements import block_guest_account, unblock_guest_account
 from node.models import Outgoing, Peer
 from node.peers.selectors.machines import find_site
 from node.peers.services import outgoing, peers
@@ -18,7 +20,9 @@ from node.permissions.ways import WaysLeft, list_access_despite_block
 class BlockRequest(Message):
     """The site to block, and the reason."""
 
-    did: str = Field(alias="DID", max_length=160, description="DID, or the name of a known site.")
+    did: str = Field(
+        alias="DID", max_length=160, description="DID, or the name of a known site or a guest account."
+    )
     reason: str = Field(
         "", alias="Reason", max_length=200, description="Shown to the site when it is refused."
     )
@@ -27,7 +31,9 @@ class BlockRequest(Message):
 class UnblockRequest(Message):
     """The site to unblock."""
 
-    did: str = Field(alias="DID", max_length=160, description="DID, or the name of a known site.")
+    did: str = Field(
+        alias="DID", max_length=160, description="DID, or the name of a known site or a guest account."
+    )
 
 
 class BlockResponse(WaysLeft):
@@ -92,7 +98,10 @@ def require_known_peer(name: str) -> Peer:
     audit="block {DID:site}[: {Reason}]",
 )
 def peers_block(call: Call, request: BlockRequest) -> BlockResponse:
-    """Block a site: its messages are refused with the given reason, and this site sends it none."""
+    """Block a site or a guest account: its messages are refused, and this site sends it none."""
+    if agreement := find_guest_agreement(request.did):
+        block_guest_account(agreement, call.now, by=call.invoker, reason=request.reason)
+        return BlockResponse(did=agreement.identity.did, blocked=True)
     peer = require_known_peer(request.did)
     peers.block_peer(call, peer, request.reason)
     return BlockResponse(did=peer.did, blocked=True, ways=list_access_despite_block(peer.did))
@@ -106,7 +115,10 @@ def peers_block(call: Call, request: BlockRequest) -> BlockResponse:
     audit="unblock {DID:site}",
 )
 def peers_unblock(call: Call, request: UnblockRequest) -> BlockResponse:
-    """Unblock a site: it may do again what it was granted."""
+    """Unblock a site or a guest account: it may do again what it was granted."""
+    if agreement := find_guest_agreement(request.did):
+        unblock_guest_account(agreement, call.now, by=call.invoker)
+        return BlockResponse(did=agreement.identity.did, blocked=False)
     peer = require_known_peer(request.did)
     peers.unblock_peer(call, peer)
     return BlockResponse(did=peer.did, blocked=False)

@@ -16,6 +16,7 @@ from node.actors.rules.envelope import Envelope
 from node.actors.rules.handle import EMPTY
 from node.actors.rules.message import Empty, Message
 from node.actors.rules.shapes import Shaped
+from node.guests.agreement_selectors import GuestAccount, list_guest_accounts
 from node.models import Peer
 from node.peers.rules.addresses import RecordDocument
 from node.peers.rules.delivery import Unreachable
@@ -77,6 +78,11 @@ class PeersListResponse(Message):
 
     peers: list[Shaped[PeerEntry]] = Field(alias="Peers")
     total: int = Field(alias="Total")
+    accounts: list[GuestAccount] = Field(
+        default_factory=list,
+        alias="Accounts",
+        description="All guests that have an account instead of a site.",
+    )
 
 
 class PeerAddrInfoResponse(Message):
@@ -254,6 +260,7 @@ def peers_list(call: Call, request: PeersListRequest) -> PeersListResponse:
             for peer, peer_id in ids.items()
         ],
         total=Peer.objects.count(),
+        accounts=list_guest_accounts(call.now),
     )
 
 

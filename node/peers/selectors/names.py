@@ -6,6 +6,8 @@ Each site chooses its own name, so two may have the same one, or that of this si
 from collections import Counter
 from functools import cached_property
 
+from django.db.models import Q
+
 from capabilities.models import Anchor, Identity
 from capabilities.selectors import CONTEXT
 from capabilities.services import get_did_suffix
@@ -30,16 +32,18 @@ class SiteNames:
         return Counter(name.casefold() for name in names)
 
     @cached_property
-    def _former_names(self) -> dict[str, str]:
+    def _names_without_peer(self) -> dict[str, str]:
+        """The names of former sites, and of guest accounts, which stand where a guest site would."""
         parted = Anchor.objects.filter(context=CONTEXT, kind__in=(Anchor.Kind.ENDED, Anchor.Kind.REMOVED))
-        sites = Identity.objects.filter(kind=Identity.Kind.PEER, did__in=parted.values("key"))
-        return dict(sites.values_list("did", "name"))
+        is_former_site = Q(kind=Identity.Kind.PEER, did__in=parted.values("key"))
+        guests = Identity.objects.filter(is_former_site | Q(kind=Identity.Kind.GUEST))
+        return dict(guests.values_list("did", "name"))
 
     def name(self, did: str) -> str:
         """Return the name of a site: its DID where it has no name here, and empty for this site."""
         peer = self.find_peer(did)
-        if peer is None and did and (former := self._former_names.get(did)):
-            return disambiguate_site_name(former, did) if self._name_counts[former.casefold()] else former
+        if peer is None and did and (name := self._names_without_peer.get(did)):
+            return disambiguate_site_name(name, did) if self._name_counts[name.casefold()] else name
         if peer is None or not peer.name:
             return did
         return (

@@ -269,9 +269,10 @@ def _judge_contracts(required: bool, facts: WorkRequestFacts) -> Iterable[Reason
     if required and facts.foreign and not facts.under_contract:
         yield Reason(
             f"preferences.{CONTRACTS}",
-            "this machine runs work of other sites only under a contract",
+            "this machine runs the work of guests only under a contract, which only a site can sign",
             "contracts",
-            hint="sign a contract with its site, and name that in the file: contracts: {NAME: {did: DID}}",
+            hint="sign a contract with its site, and name that in the file: contracts: {NAME: {did: DID}}; "
+            "without a site of your own, ask the machine's owner to lend without contracts",
         )
 
 

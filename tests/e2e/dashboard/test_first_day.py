@@ -131,7 +131,7 @@ def test_administrator_agrees_to_the_price_and_the_friend_sees_the_work(
     owner: Visitor, admin: Visitor
 ) -> None:
     page = owner.open("/lending/")
-    expect(page.locator("#lent-work")).to_contain_text("Nothing runs here for other sites")
+    expect(page.locator("#lent-work")).to_contain_text("Nothing runs here for guests")
     # The invitation has accepted the other site. Without that, the form asks.
     places = admin.open("/account/machines/")
     places.get_by_role("button", name="Take back").click()

@@ -7,8 +7,9 @@ from django.utils import timezone
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
+from deployments.guests.leftovers import describe_leftovers, remove_leftovers
 from deployments.lending.disk import list_site_disks
-from deployments.lending.leftovers import describe_leftovers, remove_leftovers, require_ended_site
+from deployments.lending.guests import require_former_guest
 from node.machines.rules.succession import Claimant, LedgerHolder
 from node.machines.services.balance import compute_free_capacity, load_ledger_account
 from node.machines.services.ledger import ledger
@@ -88,18 +89,18 @@ def test_image_used_by_another_account_is_transferred_to_it(node: Node) -> None:
 def test_cleanup_requires_a_name_that_matches_exactly_one_ended_site() -> None:
     def find_refusal(name: str) -> str:
         with pytest.raises(Refusal) as refusal:
-            require_ended_site(name)
+            require_former_guest(name)
         return refusal.value.code
 
     first = make_guest("lab")
     peer = Peer.objects.create(did=first.did, name="lab", via="hello")
     assert (find_refusal("lab"), find_refusal(factories.make_owner().did)) == ("site_not_ended", "not_found")
     Peer.objects.update(agreement_ended_at=timezone.now())  # the guest has ended it
-    assert require_ended_site("lab") == first
+    assert require_former_guest("lab") == first
     peer.delete()
-    assert require_ended_site("lab") == first
+    assert require_former_guest("lab") == first
     make_guest("lab", "did:key:zOther")
-    assert (find_refusal("lab"), require_ended_site(first.did)) == ("ambiguous_name", first)
+    assert (find_refusal("lab"), require_former_guest(first.did)) == ("ambiguous_name", first)
 
 
 def test_last_volume_of_an_ended_site_takes_the_empty_folders_of_its_people_along(node: Node) -> None:

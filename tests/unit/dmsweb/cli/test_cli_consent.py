@@ -32,7 +32,7 @@ def test_only_an_administrator_pauses_and_resumes_lending(dms):
     assert "/dms/node/onboarding/lending/pause" in dms("lending resume", 1)
     assert LendingPause.objects.exists()
     dms.person = "alice"
-    assert "lends to no other site yet" in dms("lending resume")
+    assert "lends to nobody yet" in dms("lending resume")
     assert not LendingPause.objects.exists()
 
 

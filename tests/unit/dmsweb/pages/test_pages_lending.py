@@ -43,7 +43,7 @@ def test_lending_draws_a_column_for_each_day_with_work(people, guest):
         )
     page = people.client("alice").get("/lending/")
     assert [(one.y, one.height) for one in page.context["chart"].blocks][:2] == [(50, 50), (0, 100)]
-    assert "other sites: 3 core-hours</title>" in page.text
+    assert "guests: 3 core-hours</title>" in page.text
 
 
 def test_owner_can_pause_lending_stop_a_guest_and_resume(people, guest):

@@ -18,7 +18,7 @@ from capabilities.token.revocations import accept_revocations
 from capabilities.token.rules.tokens import Token, TokenList, issue_revocation
 from capabilities.token.services import renew_grant
 from deployments.bids.services.rounds import REQUEST
-from deployments.lending.selectors import list_borrowing_sites
+from deployments.lending.selectors import list_borrowing_guests
 from node.actors.actor import get_local_actor
 from node.gossip.messages import GOSSIP, GossipResponse
 from node.gossip.rules import SignedRecord, SiteRecord
@@ -166,7 +166,7 @@ class TestFounder:
         token = admit_member(member, membership, newcomer.did)
         send_gossip(here, newcomer, token)
         assert may_ask_for_bids(here, newcomer, token)
-        assert set(list_borrowing_sites()) == {member.did, newcomer.did}
+        assert set(list_borrowing_guests()) == {member.did, newcomer.did}
         (row,) = [
             row for row in invoke(here.root, "/dms/node/peers/list")["Peers"] if row["did"] == newcomer.did
         ]
