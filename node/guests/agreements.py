@@ -6,7 +6,6 @@ from django.db import transaction
 from django.db.models import Q
 
 from capabilities.models import Identity, Token
-from capabilities.people.rules import list_missing_capabilities
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.statements import Statement
@@ -136,7 +135,7 @@ def _revoke_work_tokens(guest: Identity, now: datetime) -> int:
         revoke_issued_tokens(
             row
             for row in valid
-            if row.issuer == guest.did or list_missing_capabilities(FETCH_CAPABILITIES, row.capabilities)
+            if row.issuer == guest.did or not set(row.capabilities).issubset(FETCH_CAPABILITIES)
         )
     )
 

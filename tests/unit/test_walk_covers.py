@@ -24,7 +24,7 @@ LEFT_OUT = {
         node/onboarding/onboard node/peers/accept node/peers/block node/peers/connect node/peers/end node/peers/invite
         node/peers/invite/end node/peers/join node/peers/unblock node/preferences/set node/workers/end
         node/workers/invite node/workers/redeem node/hosts/lead site/connection/set node/onboarding/lending/clean
-        node/onboarding/lending/caches/clear
+        node/onboarding/lending/caches/clear me/leave
     """,
     "It gives or ends a right in another way than a role, a team or a share. The access matrix tries those.": """
         allowance/give allowance/withdraw cap/anchor cap/delegate cap/grant cap/provide/anchor cap/remove cap/renew

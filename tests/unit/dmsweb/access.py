@@ -107,6 +107,7 @@ V: /dms/allowance/list /dms/cap/check /dms/cap/inspect /dms/cap/waive
 V: /dms/notice/list /dms/notice/read /dms/notice/delivery/list /dms/notice/delivery/again /dms/notice/channel/list
 V: /dms/notice/channel/add /dms/notice/channel/set /dms/notice/channel/renew /dms/notice/channel/remove
 V: /dms/notice/channel/test
+V: /dms/me/leave
 V: /dms/organisation/join /dms/organisation/open
 V: /dms/node/allocation/stats /dms/node/allocations/list /dms/node/benchmark/status /dms/node/capability/get
 V: /dms/node/container/list /dms/node/deployment/info /dms/node/deployment/list /dms/node/deployment/logs

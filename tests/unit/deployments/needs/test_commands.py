@@ -17,7 +17,8 @@ UNCHECKED = {
         tokenomics/contract/approve_local tokenomics/contract/create user/add user/enable user/invite
     """,
     "Work only waits meanwhile, and loses nothing.": "node/onboarding/lending/pause node/onboarding/goodbye",
-    "It removes only what an ended site has left.": "node/onboarding/lending/clean",
+    "Its caller gives up all their own work.": "me/leave",
+    "It removes only what a former guest has left.": "node/onboarding/lending/clean",
     "Jobs fill their caches again.": "node/onboarding/lending/caches/clear",
     "It is refused while anything uses its object.": "node/image/delete role/remove",
     "It changes or replaces the work that its caller names.": """

@@ -10,8 +10,9 @@ from capabilities.models import Organisation, Team
 from deployments.models import AcceptedSite, Deployment, LendingPause, OwnMachinesRule, Router
 from deployments.rules.ports import close_ports
 from dmsweb.setup.upgraded import SIGNS
-from node.models import Image, Peer
+from node.models import Computer, Image, Peer
 from tests.support.deployments import factories
+from tests.support.guest_accounts import make_guest_account
 
 pytestmark = pytest.mark.ci
 
@@ -24,6 +25,17 @@ def test_lending_lists_the_work_of_other_sites(dms, guest):
     assert "lends 0.5 cores" in said
     assert said.splitlines()[-1].split()[:3] == [guest.key[:8], "fit", "physics-lab"]
     assert [one["ID"] for one in json.loads(dms("lending --json"))["Work"]] == [guest.key]
+
+
+def test_commands_for_sites_list_end_and_clean_up_after_a_guest_account(dms):
+    lena = make_guest_account("lena")
+    Computer.objects.create(identity=lena, endpoint_key="ab" * 32, name="macbook", token_key="key")
+    assert "this site lends to lena" in dms("lending")
+    assert "macbook (never seen)" in dms("machines peers list")
+    assert f"ended the agreement with {lena.did}" in dms("machines peers end lena")
+    assert "lending clean lena removes its files" in dms("lending")
+    assert "the account, with its schedules" in dms("lending clean lena --yes")
+    assert "lena" not in dms("lending")
 
 
 def test_only_an_administrator_pauses_and_resumes_lending(dms):

@@ -48,7 +48,7 @@ def test_firewall_rules_can_be_set_listed_and_removed(people):
     ("payload", "member", "said"),
     [
         ({"Allow": ["10.0.0.5", "printer"]}, "Allow", "'printer' is not an IPv4 address"),
-        ({"For": "nobody", "Reach": "nothing"}, "For", "no known site is called 'nobody'"),
+        ({"For": "nobody", "Reach": "nothing"}, "For", "no known site or guest account is called 'nobody'"),
         ({"Reach": "nothing", "Withdraw": ["10.0.0.5"]}, "Withdraw", "does not allow 10.0.0.5 for guests"),
     ],
 )

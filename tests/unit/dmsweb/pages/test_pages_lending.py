@@ -3,13 +3,15 @@
 from datetime import timedelta
 
 import pytest
+from django.urls import reverse
 from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
 from deployments.models import AcceptedSite, Deployment, LendingPause, OwnMachinesRule, UsageHour
 from node.actors.invocation import invoke
-from node.models import Onboarding, Peer
+from node.models import Computer, Onboarding, Peer
 from tests.support.deployments import factories
+from tests.support.guest_accounts import make_guest_account
 
 pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
@@ -104,3 +106,17 @@ def test_deploying_again_keeps_own_machines_only(people, machines):
     Peer.objects.create(did=factories.make_owner().did, name="physics-lab", via="hello")
     page = people.client("bob").get(f"/deployments/new/?again={people.deploy(machines=machines).pk}")
     assert ('name="machines" value="own" checked' in page.text) is (machines == "own")
+
+
+def test_owner_blocks_ends_and_cleans_up_after_a_guest_account(people):
+    lena, browser = make_guest_account("lena"), people.client("alice")
+    Computer.objects.create(identity=lena, endpoint_key="ab" * 32, name="macbook", token_key="key")
+    for path in ("/lending/", "/peers/"):
+        page = browser.get(path).text
+        assert 'aria-label="Revoke macbook of lena"' in page and 'aria-label="End lena"' in page
+    assert f'value="{lena.did}"' in browser.get(reverse("node-firewall", args=[people.node.pk])).text
+    assert "Unblock lena" in browser.post("/lending/", {"block": lena.did}, follow=True).text
+    assert "Clean up after the account lena" in browser.post("/lending/", {"end": lena.did}, follow=True).text
+    clean_path = reverse("lending-clean", args=[lena.did])
+    assert "It is disabled for good" in browser.get(clean_path).text
+    assert 'id="guest-accounts"' not in browser.post(clean_path, follow=True).text
