@@ -330,6 +330,11 @@ def authorize(identity: Identity, capability: str) -> AccessDecision:
     context, held = _load_context_and_tokens(identity)
     if identity.did == context.did or identity.did in context.roots:
         return AccessDecision(allowed=True, why="a root of this node", token_keys=())
+    if identity.is_guest_account:
+        # Paths below an allowed one often lead beyond the guest's own work, as `update/hook` does below `update`.
+        held = tuple(token for token in held if capability in token.capabilities)
+        if not held:
+            return AccessDecision(allowed=False, why="it is not open to this guest account")
     return decide_access(context, identity.did, capability, held, time.time_ns())
 
 

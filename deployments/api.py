@@ -22,7 +22,6 @@ from deployments.addresses.selectors import Publication, group_publications
 from deployments.chains.rest import PredecessorNamesMixin
 from deployments.comparisons.selectors import describe_namesakes
 from deployments.costs.services.prices import sum_hourly_price
-from deployments.exec.services import EXEC
 from deployments.formats.answers import Doubt, GivenPort, PublicPort, Reason
 from deployments.formats.manifest import Manifest
 from deployments.jobs.api import JobPeriodsSerializer
@@ -43,6 +42,7 @@ from deployments.results.api import (
 )
 from deployments.rules import states
 from deployments.selectors import (
+    READ_RESULTS,
     deployment_get,
     events_visible_to,
     list_placement_warnings,
@@ -424,8 +424,8 @@ class DeploymentViewSet(PredecessorNamesMixin, BehaviorViewSet, viewsets.ReadOnl
     capability: ClassVar = {
         "events": "/dms/node/deployment/info",
         "periods": "/dms/node/deployment/info",
-        "results": EXEC,
-        "earlier_results": EXEC,
+        "results": READ_RESULTS,
+        "earlier_results": READ_RESULTS,
         "": "/dms/node/deployment/list",
     }
     verbs: ClassVar = {
@@ -535,7 +535,7 @@ class DeploymentViewSet(PredecessorNamesMixin, BehaviorViewSet, viewsets.ReadOnl
     @action(detail=True, filterset_fields=(), search_fields=())
     def results(self, request: Request, pk: str = "") -> HttpResponseBase:
         """Download the results as a tar archive. Until they are there, the response is 503 with Retry-After."""
-        deployment = deployment_get(get_caller_identity(request), self.key, to=EXEC)
+        deployment = deployment_get(get_caller_identity(request), self.key, to=READ_RESULTS)
         return send_results(
             request, require_final_allocation(deployment, request.query_params.get("allocation", ""))
         )
@@ -551,7 +551,9 @@ class DeploymentViewSet(PredecessorNamesMixin, BehaviorViewSet, viewsets.ReadOnl
     @action(detail=True, url_path="results/earlier", filterset_fields=(), search_fields=())
     def earlier_results(self, request: Request, pk: str = "") -> HttpResponseBase:
         """Download the results of an earlier attempt as a tar archive."""
-        return send_attempt_results(request, deployment_get(get_caller_identity(request), self.key, to=EXEC))
+        return send_attempt_results(
+            request, deployment_get(get_caller_identity(request), self.key, to=READ_RESULTS)
+        )
 
     @extend_schema(
         parameters=[

@@ -57,6 +57,8 @@ NEVER_RAN = (
     & ~Exists(Allocation.objects.filter(deployment=OuterRef("pk"), attempt__gt=0))
 )
 DEMANDS_KEPT = 256
+# The part of the right to a terminal that reads results. It is no behavior, and lasts longer for a guest.
+READ_RESULTS = "/dms/node/allocation/exec/results"
 
 
 def visible_to(identity: Identity) -> QuerySet[Deployment]:
@@ -278,7 +280,8 @@ def get_allocation(identity: Identity, key: str, name: str, to: str, *, replaced
 
 def level_covers_behavior(level: Level, path: str) -> bool:
     """Say whether the level includes the behavior `path`, whose declaration names the lowest one that does."""
-    declared, levels = REGISTRY.get(path), list(Level)
+    declared = REGISTRY.get(path.rpartition("/")[0] if path == READ_RESULTS else path)
+    levels = list(Level)
     return declared is not None and declared.share in levels[: levels.index(level) + 1]
 
 

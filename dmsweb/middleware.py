@@ -3,6 +3,7 @@
 import re
 import uuid
 from collections.abc import Callable
+from contextlib import ExitStack
 
 from django.conf import settings
 from django.contrib.messages.middleware import MessageMiddleware
@@ -13,6 +14,7 @@ from django.utils.cache import patch_cache_control
 
 from capabilities.rules.full_disk import find_disk_full_refusal
 from capabilities.rules.refusal import Refusal
+from dmsweb.accounts.guest_routes import confine_guest_request
 from dmsweb.api.problems import build_problem_response
 from node.logger.rules.context import REQUEST_ID, bind_log_ids
 
@@ -94,6 +96,30 @@ class SecurityPolicyMiddleware:
         return response
 
 
+class GuestMiddleware:
+    """Confines the pages of guest accounts. REST views learn their caller later, and leave it to their permission."""
+
+    def __init__(self, get_response: Callable[[HttpRequest], HttpResponse]) -> None:
+        self.get_response = get_response
+
+    def __call__(self, request: HttpRequest) -> HttpResponse:
+        with ExitStack() as scope:
+            request.guest_scope = scope  # type: ignore[attr-defined]
+            return self.get_response(request)
+
+    def process_view(
+        self, request: HttpRequest, view: Callable[..., HttpResponse], args: object, kwargs: object
+    ) -> HttpResponse | None:
+        """Refuse a guest before the view runs."""
+        if hasattr(view, "cls") or not request.user.is_authenticated:
+            return None
+        try:
+            confine_guest_request(request)
+        except Refusal as refusal:
+            return build_refusal_response(request, refusal)
+        return None
+
+
 class RefusedMiddleware:
     """Turns a Refusal of a view into a page that shows its text. REST views do so themselves."""
 
@@ -108,10 +134,13 @@ class RefusedMiddleware:
         return response
 
     def process_exception(self, request: HttpRequest, error: Exception) -> HttpResponse | None:
-        """Answer a refusal with a page, or with a problem document if the client accepts no HTML."""
+        """Answer a refusal, and leave other errors to Django."""
         refusal = error if isinstance(error, Refusal) else find_disk_full_refusal(error)
-        if refusal is None:
-            return None
-        if not request.accepts("text/html"):
-            return build_problem_response(refusal)
-        return render(request, "refused.html", {"refusal": refusal}, status=refusal.status)
+        return None if refusal is None else build_refusal_response(request, refusal)
+
+
+def build_refusal_response(request: HttpRequest, refusal: Refusal) -> HttpResponse:
+    """Return a page for a refusal, or a problem document if the client accepts no HTML."""
+    if not request.accepts("text/html"):
+        return build_problem_response(refusal)
+    return render(request, "refused.html", {"refusal": refusal}, status=refusal.status)

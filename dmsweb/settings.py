@@ -122,6 +122,7 @@ MIDDLEWARE = [
     "dmsweb.middleware.LiveFragmentMiddleware",
     "dmsweb.api.idempotency.IdempotencySupportMiddleware",
     "dmsweb.api.streams.StreamRightMiddleware",
+    "dmsweb.middleware.GuestMiddleware",
     "dmsweb.middleware.RefusedMiddleware",
     "dmsweb.accounts.password.middleware.BusyMiddleware",
 ]

@@ -228,9 +228,9 @@ def external_containers_visible_to(identity: Identity) -> QuerySet[ForeignContai
 
 
 def node_events_visible_to(identity: Identity) -> QuerySet[NodeEvent]:
-    """Return the timelines of the nodes: all, or only what the identity and the nodes did."""
+    """Return the timelines of the nodes: all, or only what the identity and the nodes did. Guests get none."""
     rows = NodeEvent.objects.select_related("node")
-    if get_scoped_deployment_id(identity):
+    if get_scoped_deployment_id(identity) or identity.is_guest_account:
         return rows.none()
     return rows if can_see_all_deployments(identity) else rows.filter(actor__in=["", identity.did])
 

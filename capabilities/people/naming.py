@@ -12,6 +12,7 @@ from typing import Final
 from django.db.models import Model, Q, QuerySet
 
 from capabilities.models import Identity, Team
+from capabilities.people.guest_scope import select_nameable_identities
 from capabilities.rules.refusal import Refusal
 
 # Stands for the owner of a row that has none.
@@ -109,7 +110,7 @@ def find_owner_filter(name: str) -> Q | None:
 
     An account comes before a site of the same name, because another site chooses its name itself.
     """
-    identities = list(Identity.objects.filter(Q(did=name) | Q(name=name)).only("did", "user"))
+    identities = list(select_nameable_identities().filter(Q(did=name) | Q(name=name)).only("did", "user"))
     chosen = (
         [identity for identity in identities if identity.did == name]
         or [identity for identity in identities if identity.user_id]

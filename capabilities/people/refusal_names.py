@@ -8,7 +8,7 @@ from dataclasses import replace
 from http import HTTPStatus
 from typing import Final
 
-from capabilities.models import Identity
+from capabilities.people.guest_scope import select_nameable_identities
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import get_did_suffix
@@ -23,7 +23,9 @@ def replace_dids_with_names(text: str) -> str:
     dids = _STANDALONE_DID.findall(sentence)
     if not dids:
         return text
-    names = dict(Identity.objects.filter(did__in=dids).exclude(name="").values_list("did", "name"))
+    names = dict(
+        select_nameable_identities().filter(did__in=dids).exclude(name="").values_list("did", "name")
+    )
     counts = Counter(names.values())
     unique_names = {
         did: name for did, name in names.items() if counts[name] == 1 and name != get_did_suffix(did)

@@ -7,6 +7,7 @@ from django.db import transaction
 from django.db.models import Q, QuerySet
 
 from capabilities.models import Identity
+from capabilities.people.guest_scope import select_nameable_identities
 from capabilities.people.models import JoinRequest, Membership, Organisation, Role, Team, TeamMembership
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal, not_found
@@ -62,7 +63,7 @@ def list_team_ids(identity: Identity) -> tuple[int, ...]:
 
 def resolve_identity(key: str, hint: str) -> Identity:
     """Return the account with this name, or the identity with this DID. Raises Refusal `not_found` with the hint."""
-    matches = Identity.objects.filter(
+    matches = select_nameable_identities().filter(
         Q(did=key) | Q(name=key, kind__in=(Identity.Kind.USER, Identity.Kind.GUEST))
     )[:2]
     if len(matches) != 1:

@@ -54,6 +54,7 @@ from deployments.results.job_results import JobResults
 from deployments.results.views import build_copy_response
 from deployments.rules.pins import PinsDocument
 from deployments.selectors import (
+    READ_RESULTS,
     allocations_visible_to,
     build_instance_id_filter,
     require_deployment_access,
@@ -258,13 +259,13 @@ class AllocationViewSet(
 
     capability: ClassVar = {
         "logs": "/dms/node/deployment/logs",
-        "results": EXEC,
-        "results_metrics": EXEC,
+        "results": READ_RESULTS,
+        "results_metrics": READ_RESULTS,
         "samples": "/dms/node/allocation/stats",
         "use": "/dms/node/allocation/stats",
         **dict.fromkeys(FILES_ACTIONS, EXEC),
-        **dict.fromkeys(NEWEST_RESULTS_ACTIONS, EXEC),
-        **dict.fromkeys(INCREMENTAL_RESULTS_ACTIONS, EXEC),
+        **dict.fromkeys(NEWEST_RESULTS_ACTIONS, READ_RESULTS),
+        **dict.fromkeys(INCREMENTAL_RESULTS_ACTIONS, READ_RESULTS),
         "": "/dms/node/allocations/list",
     }
     verbs: ClassVar = {

@@ -7,8 +7,9 @@ from pathlib import Path
 
 from django.conf import settings
 
+from capabilities.people.guest_scope import is_guest_asking
 from capabilities.rules.refusal import Refusal
-from deployments.app_templates.library import SITE_TEMPLATES_FOLDER
+from deployments.app_templates.library import BUILT_IN_FOLDER, SITE_TEMPLATES_FOLDER
 from deployments.worker_interfaces import WORKER_INTERFACES
 
 logger = logging.getLogger(__name__)
@@ -16,6 +17,8 @@ logger = logging.getLogger(__name__)
 
 def fetch_template_folder() -> Path:
     """Return the folder for reading. While the storage is away, pages offer the templates that the home has."""
+    if is_guest_asking():
+        return BUILT_IN_FOLDER  # the site's own templates are for its people
     try:
         if WORKER_INTERFACES.templates:
             WORKER_INTERFACES.templates.fetch()

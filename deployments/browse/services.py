@@ -36,7 +36,10 @@ SEEN_S = 5.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FileBrowser:
-    """The files of an allocation or of a volume, and who works on them. `saved` stands in for the allocation's."""
+    """The files of an allocation or of a volume, and who works on them. `saved` stands in for the allocation's.
+
+    `capability` is the one that the work on an allocation needs.
+    """
 
     allocation: Allocation | None = None
     saved: OfflineResults | None = None
@@ -44,13 +47,14 @@ class FileBrowser:
     identity: Identity
     source: str
     remote_addr: str = ""
+    capability: str = EXEC
 
     def find_refusal(self, identity: Identity) -> Refusal | None:
         """Return why the identity may not work on these files, or None."""
         if self.volume is not None:
             return find_volume_refusal(identity, self.volume.pk)
         assert self.allocation is not None
-        return find_allocation_refusal(identity, self.allocation.pk, EXEC)
+        return find_allocation_refusal(identity, self.allocation.pk, self.capability)
 
     def run_operation(self, operation: str, path: str, *numbers: int, data: bytes = b"") -> dict[str, Any]:
         """Do work that has no content, and return the facts. `data` is its input. Raise Refusal if it fails."""

@@ -17,13 +17,12 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import RELEASE
 from deployments.comparisons.rules import Figures, RunCurve, RunSummary, summarize_metrics
-from deployments.exec.services import EXEC
 from deployments.metrics.services import load_job_metrics
 from deployments.models import Allocation, Deployment, MetricsSummary, ResultsVersion
 from deployments.results.job_results import JobResults
 from deployments.results.versions import describe_results_obstacle
 from deployments.rules.states import ALLOCATION_TERMINAL, AllocationStatus
-from deployments.selectors import describe_access_denial
+from deployments.selectors import READ_RESULTS, describe_access_denial
 from deployments.sharing.checks import find_capability_refusal
 from deployments.uploads.services import get_results_source
 
@@ -90,9 +89,11 @@ class SummaryLoader:
 
     def load_summaries(self, jobs: Sequence[Deployment]) -> Mapping[str, RunSummary]:
         """Return the summary of each job by its id. The curves of stored ones are left to `load_curves`."""
-        may_read_files = find_capability_refusal(self._identity, EXEC) is None
+        may_read_files = find_capability_refusal(self._identity, READ_RESULTS) is None
         self.readable = readable = {
-            job.pk for job in jobs if may_read_files and not describe_access_denial(self._identity, job, EXEC)
+            job.pk
+            for job in jobs
+            if may_read_files and not describe_access_denial(self._identity, job, READ_RESULTS)
         }
         self._summaries = {
             job.pk: RunSummary(notes=[] if job.pk in readable else [FORBIDDEN]) for job in jobs

@@ -27,11 +27,9 @@ State = DatasetVersion.State
 
 
 def list_mountable_datasets(identity: Identity) -> QuerySet[Dataset]:
-    """Return the datasets that an identity may mount. Another site is nobody of this one."""
+    """Return the datasets that an identity may mount. A guest is nobody of this site."""
     shared = Q(for_site=True) | Q(team__in=list_team_ids(identity))
-    return Dataset.objects.filter(
-        Q(owner=identity) | (Q() if identity.kind == Identity.Kind.PEER else shared)
-    )
+    return Dataset.objects.filter(Q(owner=identity) | (Q() if identity.is_guest else shared))
 
 
 def datasets_visible_to(identity: Identity) -> QuerySet[Dataset]:

@@ -46,7 +46,11 @@ from deployments.services.succession import (
     lock_predecessors,
     record_succession,
 )
-from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
+from deployments.services.timeline import (
+    broadcast_deployment_change,
+    choose_actor_name,
+    record_timeline_event,
+)
 from deployments.services.unconfirmed_ends import list_unreached_hosts
 from deployments.shells.job_start import require_closed_shells
 from deployments.statements.requests import (
@@ -90,7 +94,13 @@ def request_allocation_stop(
             pk__in=[replica.pk for replica in _list_group_replicas(deployment, row)]
         )
         set_grace_period(rows, grace_s)
-        instances.request_stop(deployment, rows, Desired.STOP, AskedForBy(name), timezone.now())
+        instances.request_stop(
+            deployment,
+            rows,
+            Desired.STOP,
+            AskedForBy(choose_actor_name(deployment, actor, name)),
+            timezone.now(),
+        )
         record_timeline_event(
             deployment,
             EventKind.ALLOCATION,
@@ -134,12 +144,20 @@ def _restart(deployment: Deployment, row: Allocation, actor: str, name: str) -> 
     if len(replicas) > 1 and row.desired not in (Desired.HOLD, Desired.STANDBY):
         # Retire the whole group. Its new instances wait for that, so replicas of two runs never overlap.
         rows = Allocation.objects.filter(pk__in=[replica.pk for replica in replicas])
-        instances.request_stop(deployment, rows, Desired.RETIRE, AskedForBy(name), timezone.now())
+        instances.request_stop(
+            deployment,
+            rows,
+            Desired.RETIRE,
+            AskedForBy(choose_actor_name(deployment, actor, name)),
+            timezone.now(),
+        )
     elif row.status == Status.PENDING and row.desired == Desired.RUN and not row.node.site:
         Allocation.objects.filter(pk=row.pk, restart_at__isnull=False).update(restart_at=timezone.now())
         wake_nodes([(row.node_id, deployment.pk)])
     elif row.desired not in (Desired.HOLD, Desired.STANDBY):  # those have not started yet
-        instances.request_next_attempt(deployment, row, AskedForBy(name), timezone.now())
+        instances.request_next_attempt(
+            deployment, row, AskedForBy(choose_actor_name(deployment, actor, name)), timezone.now()
+        )
     record_timeline_event(
         deployment, EventKind.ALLOCATION, ServiceRestartRequested(name, row.name), allocation=row, actor=actor
     )
@@ -183,7 +201,9 @@ def request_allocation_start(
             )
             _prepare_results(deployment, replicas, resume, force=force)
             for replica in replicas:
-                instances.request_next_attempt(deployment, replica, StartedBy(name), timezone.now())
+                instances.request_next_attempt(
+                    deployment, replica, StartedBy(choose_actor_name(deployment, actor, name)), timezone.now()
+                )
 
 
 def _prepare_results(
@@ -348,7 +368,9 @@ def start_ended_deployment(
         _prepare_results(deployment, starting, resume, force=force)
         for row in starting:
             if row.desired != Desired.RETIRE:
-                instances.request_next_attempt(deployment, row, StartedBy(name), now)
+                instances.request_next_attempt(
+                    deployment, row, StartedBy(choose_actor_name(deployment, actor, name)), now
+                )
         advance_without_bids(deployment)
     return sorted(map(str, starting)) or sorted(ensemble.allocations)
 

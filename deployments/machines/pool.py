@@ -18,13 +18,15 @@ from django.utils import timezone
 from pydantic import ValidationError
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.key.custody import node_key
 from capabilities.models import Identity
 from capabilities.rules.times import DAY_S
+from capabilities.selectors import get_site_identity
 from deployments.bids.rules.request import RequestedEnsemble
-from deployments.bids.rules.signed import BidResponse, BidTerms
+from deployments.bids.rules.signed import BidResponse, BidTerms, parse_bid_response
 from deployments.bids.services.bid_terms import count_gpu_kinds
 from deployments.bids.services.bidding import CAPACITY_CHECKS
-from deployments.bids.services.rounds import select_sites_for_bids
+from deployments.bids.services.rounds import build_local_bids, select_sites_for_bids
 from deployments.ensemble.parse import parse_ensemble
 from deployments.machines.messages import (
     PoolGpus,
@@ -34,13 +36,14 @@ from deployments.machines.messages import (
     PoolSite,
     PoolTotals,
 )
-from deployments.plans.plan import request_preview_bids, send_bid_request
+from deployments.models import BidRequest
+from deployments.plans.plan import PLAN_ENSEMBLE_ID, request_preview_bids, send_bid_request
 from node.hosts.rules import get_own_leader_term
 from node.hosts.selectors import get_leader_node
 from node.machines.rules.gpu_state import find_gpu_states
 from node.machines.rules.hardware import GpuUse, GpuUseDocument
 from node.machines.services.balance import build_ledger_account
-from node.models import Node, Peer, UsageSample
+from node.models import Node, Onboarding, Peer, UsageSample
 from node.peers.selectors.live_status import map_peer_connections
 from node.peers.selectors.machines import MachineNames
 from node.peers.selectors.names import SiteNames
@@ -67,17 +70,37 @@ nodes: {least: {allocations: [least]}}
 def build_machine_pool(
     identity: Identity, request: PoolRequest, lenders: Sequence[PoolSite] = (), own_only: str = ""
 ) -> PoolResponse:
-    """Return this site's machines and those of the `lenders`, as far as the request wants them."""
-    sites = [
-        PoolSite(name=get_own_site_name(), machines=list_own_machines(nodes_visible_to(identity))),
-        *lenders,
-    ]
+    """Return this site's machines and those of the `lenders`, as far as the request wants them.
+
+    To a guest account, this site is one of the `lenders`.
+    """
+    if identity.is_guest_account:
+        sites = list(lenders)
+    else:
+        sites = [
+            PoolSite(name=get_own_site_name(), machines=list_own_machines(nodes_visible_to(identity))),
+            *lenders,
+        ]
     totals = _sum_pool_capacity(sites)
     if request.filters:
         for site in sites:
             site.machines = list(filter(request.matches, site.machines))
         sites = [site for site in sites if site.machines]
     return PoolResponse(sites=sites, totals=totals, own_only=own_only)
+
+
+def build_site_for_guest(guest: Identity) -> PoolSite:
+    """Return this site as a pooled site would see it: by the bids of the machines that offer anything."""
+    now, requested = timezone.now(), _build_minimal_request()
+    request = BidRequest(site=guest.did, ensemble_id=PLAN_ENSEMBLE_ID, round=0)
+    offering = set(Onboarding.objects.values_list("node", flat=True))
+    machines = []
+    for bid in build_local_bids(request, requested, None, owner=guest, now=now):
+        if bid.node.pk in offering:
+            keys = {bid.node.peer_id: node_key().public}
+            response = parse_bid_response(bid.bid, ensemble_id=PLAN_ENSEMBLE_ID, nonce=0, keys=keys)
+            machines.append(_build_lent_machine(bid.node.name, response))
+    return PoolSite(name=get_own_site_name(), did=get_site_identity().did, answered_at=now, machines=machines)
 
 
 def list_own_machines(rows: QuerySet[Node]) -> list[PoolMachine]:

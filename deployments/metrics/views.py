@@ -14,12 +14,12 @@ from django.views.decorators.http import require_safe
 
 from capabilities.caller import get_caller_address
 from capabilities.rules.refusal import Refusal
-from deployments.exec.services import EXEC
 from deployments.metrics.rules.numbers import format_value
 from deployments.metrics.rules.summary import Curve
 from deployments.metrics.services import load_job_metrics
 from deployments.pages.tabs.views import load_deployment_header
 from deployments.results.job_results import JobResults
+from deployments.selectors import READ_RESULTS
 
 # The results of a job on another machine arrive some time after its end.
 ARRIVAL: Final = timedelta(minutes=10)
@@ -45,7 +45,7 @@ class CurveChart:
 @never_cache
 def metrics_card(request: HttpRequest, pk: str) -> HttpResponse:
     """Return the card, which is empty for a job without metrics."""
-    head = load_deployment_header(request, pk, "overview", EXEC, alone=True)
+    head = load_deployment_header(request, pk, "overview", READ_RESULTS, alone=True)
     deployment, metrics = head.deployment, None
     if allocation := deployment.allocations.first():
         try:

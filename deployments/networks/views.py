@@ -31,7 +31,7 @@ def network(request: HttpRequest, pk: str) -> HttpResponse:
     deployment = head.deployment
     clients = (
         build_client_entries(deployment, list_visible_subnet_clients(head.identity, deployment))
-        if head.may.open
+        if head.may.list_computers
         else []
     )
     overview = build_network_overview(deployment)

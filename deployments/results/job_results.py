@@ -38,6 +38,7 @@ from deployments.results.listing import (
 from deployments.results.reader import JobFolderReader, ResultsReader
 from deployments.results.rules.descriptions import GENERATED_FOLDERS
 from deployments.rules.states import ALLOCATION_TERMINAL, AllocationStatus
+from deployments.selectors import READ_RESULTS
 from deployments.uploads.services import get_results_source
 
 # Each folder of a listing is an exec session on the job's machine, so all cards and viewers share one listing.
@@ -134,7 +135,12 @@ class JobResults:
         is_interrupted = allocation.status not in (AllocationStatus.RUNNING, AllocationStatus.COMPLETED)
         self.saved = find_offline_results(allocation, is_unreachable=is_interrupted)
         self.browser = FileBrowser(
-            allocation=allocation, saved=self.saved, identity=identity, source=source, remote_addr=remote_addr
+            allocation=allocation,
+            saved=self.saved,
+            identity=identity,
+            source=source,
+            remote_addr=remote_addr,
+            capability=READ_RESULTS,
         )
         if refusal := self.browser.find_refusal(identity):
             raise refusal

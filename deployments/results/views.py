@@ -17,7 +17,6 @@ from django.views.decorators.http import require_safe
 from capabilities.caller import get_caller_address, get_caller_identity
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from deployments.exec.services import EXEC
 from deployments.formats.archives import coalesce_chunks
 from deployments.logs.responses import DOWNLOADS, ThreadedChunkStream, format_safe_file_stem
 from deployments.models import Allocation, Deployment, ResultsVersion
@@ -30,7 +29,7 @@ from deployments.results.retention import list_instances_with_results_elsewhere
 from deployments.results.summary import summarize_results
 from deployments.results.versions import describe_awaited_results, list_final_versions
 from deployments.rules import states
-from deployments.selectors import describe_access_denial, visible_to
+from deployments.selectors import READ_RESULTS, describe_access_denial, visible_to
 from deployments.sharing.checks import CheckedStream, find_allocation_refusal
 from deployments.uploads.services import get_results_source
 from deployments.worker_interfaces import OfflineResults
@@ -130,7 +129,7 @@ def build_checked_stream(
     """Return a download that ends when the caller loses the right to the allocation's files."""
     response = CheckedStream(
         ThreadedChunkStream(coalesce_chunks(chunks), threading.Event(), DOWNLOADS.acquire((identity.pk,))),
-        check=partial(find_allocation_refusal, allocation_id=allocation.pk, path=EXEC),
+        check=partial(find_allocation_refusal, allocation_id=allocation.pk, path=READ_RESULTS),
         content_type=content_type,
     )
     response.headers["X-Content-Type-Options"] = "nosniff"
@@ -233,11 +232,11 @@ def _list_earlier_versions(deployment: Deployment) -> list[ResultsVersion]:
 
 
 def _get_deployment_or_404(request: HttpRequest, pk: str) -> Deployment:
-    require_page_capabilities(request, EXEC)
+    require_page_capabilities(request, READ_RESULTS)
     identity = get_caller_identity(request)
     deployment: Deployment = get_object_or_404(visible_to(identity), pk=pk)
-    if reason := describe_access_denial(identity, deployment, EXEC):
-        raise PermissionDenied(f"This needs the capability {EXEC} on {deployment.name}: {reason}.")
+    if reason := describe_access_denial(identity, deployment, READ_RESULTS):
+        raise PermissionDenied(f"This needs the capability {READ_RESULTS} on {deployment.name}: {reason}.")
     return deployment
 
 

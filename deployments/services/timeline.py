@@ -8,7 +8,9 @@ from typing import Any
 
 from django.db.models import QuerySet
 
+from capabilities.models import Identity
 from capabilities.rules.statements import Statement
+from capabilities.selectors import get_site_identity
 from capabilities.statement_columns import build_event_columns
 from deployments.models import Allocation, Deployment, DeploymentEvent
 from deployments.rules import states
@@ -18,6 +20,7 @@ from deployments.statements.attempts import ServiceStarted, ServiceStarting
 from deployments.statements.service_notices import ServiceNotice
 from deployments.statements.status import EverythingStarted, Starting
 from node.pages.live import publish_live_update
+from node.selectors import get_own_site_name
 from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
 # The task that reports a job to its orchestrator.
@@ -39,6 +42,8 @@ def record_timeline_event(
     """Add a line to the deployment's timeline. With `news`, its owner may get a notice."""
     # The orchestrator tells of a job, and an array of its tasks.
     needs_notice = news is not None and not deployment.site and not deployment.is_array_task
+    if _is_actor_hidden(deployment, actor):
+        statement, actor = _attribute_to_site(statement, actor), get_site_identity().did
     event = DeploymentEvent(
         deployment=deployment,
         allocation=allocation,
@@ -53,6 +58,21 @@ def record_timeline_event(
         event.save()
     else:
         batch.append(event)
+
+
+def _is_actor_hidden(deployment: Deployment, actor: str) -> bool:
+    """Say whether the actor appears as the site. A guest account sees no other person; the audit log names them."""
+    return bool(actor) and deployment.owner.is_guest_account and actor != deployment.owner.did
+
+
+def choose_actor_name(deployment: Deployment, actor: str, name: str) -> str:
+    """Return the name under which the owner of a deployment reads of the person with the DID `actor`."""
+    return get_own_site_name() if _is_actor_hidden(deployment, actor) else name
+
+
+def _attribute_to_site(statement: Statement, actor: str) -> Statement:
+    names = {actor, *Identity.objects.filter(did=actor).values_list("name", flat=True)}
+    return statement.replace_values(str, lambda text: get_own_site_name() if text in names else text)
 
 
 @contextmanager

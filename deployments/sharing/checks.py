@@ -81,6 +81,8 @@ def may_read_exec_arguments(identity: Identity, session: ExecSession) -> bool:
 
 
 def _may_read(identity: Identity, owner_id: int, describe_denial: Callable[[str], str]) -> bool:
+    if identity.is_guest_account and identity.pk == owner_id:
+        return True  # also after its agreement, when it has none of these capabilities
     paths = (*PATHS_THAT_SUBMIT, *PATHS_THAT_REVEAL) if identity.pk == owner_id else PATHS_THAT_REVEAL
     return any(authorize(identity, path).allowed and not describe_denial(path) for path in paths)
 

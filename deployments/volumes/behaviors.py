@@ -45,7 +45,7 @@ from deployments.worker_interfaces import ExecCommand
 from node.actors.registry import Call, behavior
 from node.machines.rules.instances import to_public_allocation_id
 from node.models import Node, Volume
-from node.peers.selectors.machines import MachineNames
+from node.peers.selectors.machines import MachineNames, select_nameable_nodes
 from node.peers.services.remote_nodes import resolve_any_site_node
 from node.selectors import find_node, node_named
 from node.volumes.rules import JOB_CACHE_VOLUME
@@ -206,7 +206,7 @@ def volume_assign(call: Call, request: VolumeAssignRequest) -> VolumeItem:
 
 def _resolve_node(text: str) -> Node:
     """Return the node with this name or id, which may be one of another site."""
-    node = find_node(Node.known.all(), text)
+    node = find_node(select_nameable_nodes(), text)
     if node is None and (place := MachineNames().find_place(text)):
         node = Node.known.filter(peer_id=place.id).first()
     return node if node and node.site else node_named(text)

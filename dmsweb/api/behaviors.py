@@ -14,6 +14,7 @@ from rest_framework.routers import APIRootView
 from rest_framework.views import APIView
 
 from capabilities.caller import get_caller_identity
+from dmsweb.accounts.guest_routes import can_open_route
 from dmsweb.api.parsing import BoundedJSON, FileParts
 from dmsweb.api.problems import build_unknown_path_refusal
 from node.actors.dispatch import get_behavior
@@ -97,7 +98,14 @@ class RootView(APIRootView):
     def get(self, request: Request, *args: Any, **kwargs: Any) -> Response:
         """Return the address of each resource."""
         routes = {**(self.api_root_dict or {}), "me": "me", "behaviors": "behaviors"}
-        return Response({name: build_api_url(request, route) for name, route in routes.items()})
+        identity = get_caller_identity(request)
+        return Response(
+            {
+                name: build_api_url(request, route)
+                for name, route in routes.items()
+                if can_open_route(identity, f"api:{route}")
+            }
+        )
 
 
 class CatalogueView(APIView):

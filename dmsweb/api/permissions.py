@@ -11,6 +11,7 @@ from rest_framework.request import Request
 from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import authorize, get_api_scope
+from dmsweb.accounts.guest_routes import confine_guest_request
 from node.actors.dispatch import build_unauthorized_refusal
 from node.actors.rules.parsing import find_unstorable_value
 from node.guests.agreement_selectors import find_agreement_refusal
@@ -23,6 +24,7 @@ class Holds(BasePermission):
         """Say whether the caller is logged in; raise Refusal if they lack the capability, or the address has a NUL."""
         if not (request.user and request.user.is_authenticated):
             return False
+        confine_guest_request(request)
         if problem := find_unstorable_value({"address": request.path, **dict(request.query_params.lists())}):
             raise Refusal("invalid_request", f"{problem.path}: {problem.message}", reasons=(problem,))
         path = find_required_capability(view, request.method or "")

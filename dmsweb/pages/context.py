@@ -45,9 +45,11 @@ def site(request: HttpRequest) -> dict[str, Any]:
 
 def build_status_bar_context(request: HttpRequest) -> dict[str, Any]:
     """Return the node and its state for the sidebar, and the number on the bell."""
-    machine = find_serving_node(request)
+    identity = get_caller_identity(request)
+    # A guest can neither open the machine's page nor start its worker.
+    machine = None if identity.is_guest_account else find_serving_node(request)
     state = compute_node_state(machine)
-    unread = list_unread_notices(get_caller_identity(request)).count()
+    unread = list_unread_notices(identity).count()
     return {
         "bar_node": find_request_host_node(request),
         "bar_machine": machine,

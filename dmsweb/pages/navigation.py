@@ -8,6 +8,7 @@ from django.urls import reverse
 
 from capabilities.models import Identity
 from capabilities.services import is_root
+from dmsweb.accounts.guest_routes import can_open_route
 from node.actors.invocation import can_invoke
 from node.selectors import SEES_PEERS
 
@@ -136,7 +137,7 @@ def build_navigation(identity: Identity, path: str, *, staff: bool) -> Navigatio
             below = tuple(build_entries(page.below))
             if page.needs not in granted:
                 granted[page.needs] = can_invoke(identity, page.needs)
-            if not granted[page.needs]:
+            if not (granted[page.needs] and can_open_route(identity, page.route)):
                 continue
             all_entries.append(
                 SidebarEntry(page.title, reverse(page.route), page.icon, page.key, below, page.alias)

@@ -16,6 +16,7 @@ from deployments.chains.visibility import reveal_predecessors
 from deployments.jobs.rules.timeline_text import drop_repeated_events
 from deployments.lending.views import build_lending_banner
 from deployments.machines.messages import PoolRequest
+from deployments.machines.pool_behaviors import POOL
 from deployments.machines.views import load_visible_pool
 from deployments.models import EXPECTED_TO_RUN, PAUSED, Array, Deployment, DeploymentEvent
 from deployments.pages.actions.selection import build_row_actions
@@ -88,6 +89,7 @@ def overview(request: HttpRequest) -> HttpResponse:
         "role_lapse": role_lapse,
         "role_name": get_role_name(identity) if role_lapse else "",
         "may_see_machines": may_see_machines,
+        "may_see_pool": may_see_machines or invocation.can_invoke(identity, POOL),
         "node": node,
         "node_state": compute_node_state(node),
         "meters": meters,

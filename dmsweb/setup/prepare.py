@@ -14,6 +14,7 @@ from django.apps import apps
 lazy from django.conf import settings
 lazy from django.utils import timezone
 
+lazy from dmsweb.accounts.guest_rights import reconcile_guest_rights
 lazy from dmsweb.accounts.roles import reconcile_roles
 lazy from dmsweb.database.record import record_postgresql_database
 lazy from dmsweb.database.schema import compute_release_id, migrate_if_needed
@@ -81,6 +82,7 @@ def prepare(progress: Callable[[str], None], *, admin: bool = True, verbosity: i
             Node.objects.filter(pk=node.pk).update(release=compute_release_id())
         password = ensure_admin(ADMIN, secrets.token_urlsafe(PASSWORD_BYTES)) if admin else None
         reconcile_roles()
+        reconcile_guest_rights()
         ensure_local_token()
         record_home_identity(hosts.load_own_node())
         record_upgrade_steps(home, timezone.now())

@@ -35,7 +35,9 @@ def filter_allowed_groups(identity: Identity, groups: list[str]) -> list[str]:
     for group in groups:
         kind, _, key = group.partition(".")
         wanted.setdefault(kind, set()).add(key)
-    allowed = {f"identity.{identity.pk}", format_notices_group(identity.pk), COSTS}
+    allowed = {f"identity.{identity.pk}", format_notices_group(identity.pk)}
+    if not identity.is_guest_account:
+        allowed.add(COSTS)
     if wanted.get("team"):
         allowed |= {f"team.{key}" for key in list_team_ids(identity)}
     deployments = wanted.get("deployment", set()) | wanted.get("stats", set())

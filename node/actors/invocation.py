@@ -11,6 +11,7 @@ from datetime import datetime
 from django.utils import timezone
 
 from capabilities.models import AuditEntry, Identity
+from capabilities.people.guest_scope import limit_lookups_for
 from capabilities.people.refusal_names import use_names_in_refusals
 from capabilities.services import authorize, clear_rights_cache, is_root
 from node.actors.actor import get_local_actor
@@ -84,7 +85,8 @@ def invoke(
         impact=impact,
         idempotency_key=idempotency_key,
     )
-    return dispatch_invocation(behavior, call, payload, decision)
+    with limit_lookups_for(identity):
+        return dispatch_invocation(behavior, call, payload, decision)
 
 
 def receive(

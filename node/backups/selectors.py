@@ -29,6 +29,8 @@ def can_see_all_backups(identity: Identity) -> bool:
 
 def can_manage_volume_backups(identity: Identity, volume: Volume) -> bool:
     """Say whether the backups of a volume are this identity's business. A share does not make them so."""
+    if identity.is_guest_account:
+        return False
     return volume.owner_id == identity.pk or can_see_all_backups(identity)
 
 

@@ -9,7 +9,6 @@ from pydantic import Field
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from capabilities.token.rules.chains import covered
 from node.actors.rules.message import Message
 from node.guests.rules import WORK_CAPABILITIES
 from node.models import GuestAgreement, Peer
@@ -91,7 +90,7 @@ def is_former_guest(identity: Identity) -> bool:
 
 def find_agreement_refusal(identity: Identity, path: str) -> Refusal | None:
     """Return the refusal for a guest account that has lost the capability `path` with its agreement."""
-    if not (identity.is_guest_account and covered(WORK_CAPABILITIES, (path,))):
+    if not (identity.is_guest_account and path in WORK_CAPABILITIES):
         return None
     agreement = GuestAgreement.objects.filter(identity=identity).first()
     if agreement is None or agreement.is_in_force(timezone.now()):

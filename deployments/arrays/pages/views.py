@@ -44,7 +44,6 @@ from deployments.chains.waits import build_never_met_refusal, unmount_results
 from deployments.costs.views.prices import invoke_with_answers
 from deployments.ensemble.document import deserialize_ensemble, serialize_ensemble
 from deployments.ensemble.model import Ensemble
-from deployments.exec.services import EXEC
 from deployments.formats.archives import (
     BUFFER_BYTES,
     END,
@@ -60,6 +59,7 @@ from deployments.results.retention import describe_unfetched_results
 from deployments.rules.consent import CONSENT_NEEDED
 from deployments.rules.references import NameOwners
 from deployments.rules.states import TaskState
+from deployments.selectors import READ_RESULTS
 from deployments.sharing.checks import CheckedStream, find_capability_refusal, may_read_array_values
 from deployments.submission.services import resolve_name_owners
 from deployments.uploads.services import get_results_source
@@ -76,7 +76,7 @@ INFO: Final = "/dms/node/deployment/info/array"
 CANCEL: Final = "/dms/node/deployment/array/cancel"
 RETRY: Final = "/dms/node/deployment/array/retry"
 DELETE: Final = "/dms/node/deployment/array/delete"
-PATHS: Final = {"cancel": CANCEL, "retry": RETRY, "delete": DELETE, "logs": LOGS, "results": EXEC}
+PATHS: Final = {"cancel": CANCEL, "retry": RETRY, "delete": DELETE, "logs": LOGS, "results": READ_RESULTS}
 
 # People see one state for a task that waits in its array and for one that waits in the queue.
 WAITING: Final = (TaskState.WAITING, TaskState.QUEUED)
@@ -140,7 +140,7 @@ def _get_array_or_404(request: HttpRequest, key: str) -> Array:
 @login_required
 def array_results(request: HttpRequest, array: str) -> HttpResponseBase:
     """Download the logs and results of the tasks."""
-    require_page_capabilities(request, LOGS, EXEC)
+    require_page_capabilities(request, LOGS, READ_RESULTS)
     with flash_refusals(request):
         return build_array_archive_response(_get_array_or_404(request, array), get_caller_identity(request))
     return redirect("array", array)
@@ -395,7 +395,7 @@ def build_array_archive_response(array: Array, identity: Identity) -> HttpRespon
 
 def _find_access_refusal(identity: Identity, key: str) -> Refusal | None:
     """Return why the identity may not read the logs and the files of the tasks, or None."""
-    for capability in (LOGS, EXEC):
+    for capability in (LOGS, READ_RESULTS):
         try:
             get_array(identity, key, to=capability)
         except Refusal as refusal:

@@ -12,7 +12,7 @@ from deployments.rules.reasons import TRANSIENT, ReasonLine, describe_reason
 from node.machines.services.ledger import ledger
 from node.models import Node, Peer
 from node.pages.rules.formats import format_core_number, format_count, format_gib
-from node.peers.selectors.machines import map_peer_signing_keys
+from node.peers.selectors.machines import map_peer_signing_keys, select_nameable_nodes, select_nameable_sites
 from node.peers.selectors.names import SiteNames
 from node.peers.services.remote_nodes import choose_remote_node_name
 from node.profile.rules.money import HourlyTotal, Money
@@ -140,10 +140,10 @@ def iter_lent_machine_choices(plan: PlacementPlan, unasked: Collection[str]) -> 
 
 def resolve_machine_name(peer_id: str) -> str:
     """Return the name of a machine of any site."""
-    stored_name = Node.known.filter(peer_id=peer_id).values_list("name", flat=True).first()
+    stored_name = select_nameable_nodes().filter(peer_id=peer_id).values_list("name", flat=True).first()
     peer_names = (
         choose_remote_node_name(peer, peer_id)
-        for peer in Peer.objects.all()
+        for peer in select_nameable_sites()
         if peer_id in map_peer_signing_keys(peer)
     )
     return stored_name or next(peer_names, "the machine that you chose")

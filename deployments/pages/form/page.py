@@ -39,7 +39,7 @@ from deployments.secrets.selectors import load_usable_secrets
 from deployments.sharing.teams import list_permitted_teams
 from deployments.volumes.selectors import list_mountable_volumes
 from node.actors.invocation import can_invoke
-from node.models import Peer
+from node.peers.selectors.machines import select_nameable_sites
 from node.selectors import get_own_site_name
 
 NEW: Final = "/dms/node/deployment/new"
@@ -206,7 +206,7 @@ def build_form_context(
         "may_array": can_invoke(identity, ARRAY_NEW),
         "may_set_secret": can_invoke(identity, SECRET_SET),
         "teams": list_permitted_teams(identity, NEW),
-        "pooled": Peer.objects.exists(),
+        "pooled": select_nameable_sites().exists(),
         "secrets": usable,
         "may_schedule": can_invoke(identity, SCHEDULE_SET),
         "scheduling": bool(options.when) or has_schedule(draft.text or ""),
@@ -219,7 +219,7 @@ def build_form_context(
         context |= _group_field_rows(draft, sent=request.method == "POST") | {
             "volumes": sorted({volume.name for volume in list_mountable_volumes(identity)})
         }
-        if not draft.template.head:
+        if not (draft.template.head or identity.is_guest_account):
             context["dataset_picker"] = build_dataset_picker(
                 identity, PREFIX + DATASETS, draft.values.get(DATASETS, "")
             )

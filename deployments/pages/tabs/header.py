@@ -28,7 +28,7 @@ from deployments.results.copies import find_offline_results
 from deployments.rules import states
 from deployments.rules.reasons import exceeds_all_machines
 from deployments.rules.sharing import Level
-from deployments.selectors import describe_access_denial, load_share_levels
+from deployments.selectors import READ_RESULTS, describe_access_denial, load_share_levels
 from deployments.sharing.checks import format_visible_command, may_read_values
 from deployments.sharing.selectors import SharingParty, list_colleague_names, list_sharing_parties
 from deployments.sharing.teams import list_permitted_teams
@@ -43,9 +43,12 @@ PATHS: Final = {
     "info": INFO,
     "logs": "/dms/node/deployment/logs",
     "exec": "/dms/node/allocation/exec",
+    "results": READ_RESULTS,
     "stats": "/dms/node/allocation/stats",
     "history": "/dms/node/deployment/info/history",
     "open": "/dms/node/deployment/open",
+    "list_computers": "/dms/node/deployment/open/client/list",
+    "hook": "/dms/node/deployment/update/hook/info",
     "publish": "/dms/node/deployment/publish",
     "restart_part": "/dms/node/allocation/restart",
     "stop_part": "/dms/node/allocation/stop",
@@ -69,9 +72,12 @@ class DeploymentRights:
     info: bool
     logs: bool
     exec: bool
+    results: bool
     stats: bool
     history: bool
     open: bool
+    list_computers: bool
+    hook: bool
     publish: bool
     restart_part: bool
     stop_part: bool
@@ -199,7 +205,7 @@ class DeploymentHeader:
     @cached_property
     def offers_download(self) -> bool:
         """Whether the head offers the results of a job: it runs, or this site has some or waits for them."""
-        if not (self.may.exec and self.has_results and self.page.allocations):
+        if not (self.may.results and self.has_results and self.page.allocations):
             return False
         row = self.page.allocations[0]
         if row.pk in self.page.results or row in self.page.reachable:

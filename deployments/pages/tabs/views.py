@@ -150,7 +150,7 @@ def settings(request: HttpRequest, pk: str) -> HttpResponse:
 def show_settings(head: DeploymentHeader, hook_address: str = "") -> HttpResponse:
     """Render the tab Settings, with the address of a hook that has just got one."""
     deployment = head.deployment
-    hooked = head.may.change and may_have_hook(deployment)
+    hooked = head.may.change and head.may.hook and may_have_hook(deployment)
     info = build_hook_info(deployment, timezone.now(), HOOK_CALLS_SHOWN) if hooked else None
     source = get_visible_source(head.identity, deployment)
     return show_tab(head, "settings", source=source, hooked=info, hook_address=hook_address)

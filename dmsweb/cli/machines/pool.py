@@ -58,7 +58,7 @@ def machines(
             out.print_line(f"connection to {site['Name']}: {connection}")
     if answer["OwnOnly"]:
         out.print_line(f"no lent machine is listed: {answer['OwnOnly']}")
-    elif len(answer["Sites"]) == 1 and not any((gpu, no_charge, least, memory)):
+    elif not any((gpu, no_charge, least, memory, *(site["DID"] for site in answer["Sites"]))):
         out.print_line(f"no other site lends to this one; {DMS} machines invite --pool invites one")
 
 

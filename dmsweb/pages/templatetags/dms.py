@@ -22,6 +22,7 @@ from deployments.models import Deployment
 from deployments.rules.reasons import ReasonLine, read_oversize
 from deployments.selectors import describe_access_denial, visible_to
 from deployments.statements.groups import format_subjects
+from dmsweb.accounts.guest_routes import can_open_route
 from dmsweb.pages.rules import compute_lifetime_bar_length
 from dmsweb.pages.vanished import build_vanished_url
 from dmsweb.pages.wording.capitals import capitalize_statement, capitalize_unless_name
@@ -87,6 +88,13 @@ def may(context: template.Context, path: str, deployment: Deployment | None = No
     if identity is None or not invocation.can_invoke(identity, path):
         return False
     return deployment is None or not describe_access_denial(identity, deployment, path)
+
+
+@register.simple_tag(takes_context=True)
+def may_open(context: template.Context, route: str) -> bool:
+    """Say whether a page that needs no capability is open to the person. Guests have only some."""
+    identity = context.get("identity")
+    return identity is None or can_open_route(identity, route)
 
 
 @register.simple_tag(takes_context=True)

@@ -7,8 +7,11 @@ fits several sites is refused.
 from functools import cached_property
 from typing import Final, NamedTuple
 
+from django.db.models import QuerySet
+
 from capabilities.key.rules.did import InvalidDidError, decode_did_key
 from capabilities.key.rules.keys import PublicKey
+from capabilities.people.guest_scope import is_guest_asking
 from capabilities.people.naming import require_unique
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
@@ -63,6 +66,16 @@ def qualify_machine_name(site_name: str, peer_id: str) -> str:
     return f"{site_name[:51]} {peer_id[-12:]}".lstrip()
 
 
+def select_nameable_sites() -> QuerySet[Peer]:
+    """Return the other sites that the caller can name. A guest knows none."""
+    return Peer.objects.none() if is_guest_asking() else Peer.objects.all()
+
+
+def select_nameable_nodes() -> QuerySet[Node]:
+    """Return the machines that the caller can name. A guest knows only those of this site."""
+    return Node.objects.all() if is_guest_asking() else Node.known.all()
+
+
 class MachineNames:
     """The names of machines and sites, in both directions. Other sites are read once, when they are first needed."""
 
@@ -71,11 +84,12 @@ class MachineNames:
 
     @cached_property
     def _peers(self) -> list[Peer]:
-        return list(Peer.objects.all() if self._with_blocked else Peer.objects.filter(blocked_at=None))
+        peers = select_nameable_sites()
+        return list(peers if self._with_blocked else peers.filter(blocked_at=None))
 
     @cached_property
     def _stored_names(self) -> dict[tuple[str, str], str]:
-        rows = Node.known.values_list("site", "peer_id", "name")
+        rows = select_nameable_nodes().values_list("site", "peer_id", "name")
         return {(site, peer_id): name for site, peer_id, name in rows}
 
     def format_name(self, peer: Peer, peer_id: str) -> str:
@@ -155,9 +169,9 @@ class MachineNames:
 def find_site(text: str) -> Peer | None:
     """Return the known site with this DID or name, or with a machine of this name. Raise Refusal if several fit."""
     if text.startswith("did:"):
-        return Peer.objects.filter(did=text).first()
+        return select_nameable_sites().filter(did=text).first()
     if is_peer_id(text):
-        return Peer.objects.filter(did=Handle.from_peer_id(text).did).first()
+        return select_nameable_sites().filter(did=Handle.from_peer_id(text).did).first()
     places = MachineNames(with_blocked=True).places_by_name.get(text, [])
     sites = Peer.objects.filter(did__in=[place.site for place in places])
     return require_unique(sites, text, what="known sites", spell=lambda site: site.did, code="ambiguous_name")

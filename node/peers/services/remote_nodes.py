@@ -10,7 +10,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import ensure_peer_identity
 from node.actors.rules.handle import Handle
 from node.models import Node, Peer
-from node.peers.selectors.machines import MachineNames, qualify_machine_name
+from node.peers.selectors.machines import MachineNames, qualify_machine_name, select_nameable_nodes
 from node.selectors import find_node
 
 
@@ -35,7 +35,7 @@ def resolve_any_site_node(text: str) -> Node:
 
     A node that has never bid gets its row from the signed record of its site. Raise Refusal if there is none.
     """
-    if node := find_node(Node.known.all(), text):
+    if node := find_node(select_nameable_nodes(), text):
         if node.site:
             MachineNames().find_place(text)  # raises if a second site has taken this name
         return node

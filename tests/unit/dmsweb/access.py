@@ -446,6 +446,23 @@ UNRELATED: /dms/cap/waive /dms/node/container/start /dms/node/deployment/new /dm
 UNRELATED: /dms/notice/channel/add /dms/notice/delivery/again
 UNRELATED: /dms/node/deployment/secret/set /dms/node/image/pull /dms/node/vm/image/add
 """)
+# Behaviors below a capability of guest accounts that are not for guests (`test_guest_matrix`).
+CLOSED_TO_GUESTS = {
+    "/dms/node/deployment/info/move",
+    "/dms/node/deployment/open/client/end",
+    "/dms/node/deployment/open/client/list",
+    "/dms/node/deployment/open/client/new",
+    "/dms/node/deployment/open/token/list",
+    "/dms/node/deployment/open/token/new",
+    "/dms/node/deployment/open/token/revoke",
+    "/dms/node/deployment/update/hook/info",
+    "/dms/node/deployment/update/hook/new",
+    "/dms/node/deployment/update/hook/remove",
+    "/dms/node/deployment/update/hook/renew",
+    "/dms/node/volume/info/backup",
+    "/dms/node/volume/list/backups",
+    "/dms/node/volume/list/datasets",
+}
 # What is sent with a POST where an empty form does not get as far as the question who may.
 BODIES: dict[str, dict[str, object]] = {
     "POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/scale/": {"replicas": {"hello": 2}},
