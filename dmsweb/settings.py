@@ -21,6 +21,7 @@ from dmsweb.home import Home
 from dmsweb.launch import site_addresses
 from dmsweb.launch.broker import build_embedded_broker_url
 from dmsweb.launch.environment import get_generated_files_root
+from node.guests.rules import TUNNEL_HOST
 
 BASE_DIR = ROOT
 DMS_HOME = Home.from_environment()
@@ -42,6 +43,7 @@ ALLOWED_HOSTS = [
     "127.0.0.1",
     "[::1]",
     DMS_DASHBOARD_HOST,
+    TUNNEL_HOST,
     *([_public.hostname] if _public.hostname else []),
     *env_list("DMS_ALLOWED_HOSTS"),
 ]
@@ -60,7 +62,8 @@ SECURE_HSTS_SECONDS = env_int("DMS_HSTS_S", 31_536_000) if HTTPS else 0
 SECURE_HSTS_INCLUDE_SUBDOMAINS = HTTPS and env_bool("DMS_HSTS_SUBDOMAINS", False)
 SECURE_HSTS_PRELOAD = HTTPS and env_bool("DMS_HSTS_PRELOAD", False)
 # `check --deploy` recommends subdomains and preload, but only the operator knows whether those hosts have TLS.
-SILENCED_SYSTEM_CHECKS = ["security.W005", "security.W021"]
+# Nor does it recognize a subclass of SecurityMiddleware.
+SILENCED_SYSTEM_CHECKS = ["security.W001", "security.W005", "security.W021"]
 SECURE_CONTENT_TYPE_NOSNIFF = True
 SECURE_REFERRER_POLICY = "same-origin"
 X_FRAME_OPTIONS = "DENY"
@@ -106,11 +109,12 @@ if (BASE_DIR / "devtools").is_dir():
     TEST_RUNNER = "tests.launcher.django_runner.Runner"
 MIDDLEWARE = [
     "dmsweb.middleware.RequestIdMiddleware",
-    "django.middleware.security.SecurityMiddleware",
+    "dmsweb.accounts.computer.middleware.TunnelSecurityMiddleware",
     "whitenoise.middleware.WhiteNoiseMiddleware",
     "dmsweb.dashboard_host.DashboardHostMiddleware",
     "django.contrib.sessions.middleware.SessionMiddleware",
     "dmsweb.middleware.HostMiddleware",
+    "dmsweb.accounts.computer.middleware.ComputerViewsMiddleware",
     "django.middleware.csrf.CsrfViewMiddleware",
     "django.contrib.auth.middleware.AuthenticationMiddleware",
     "dmsweb.middleware.PageMessagesMiddleware",

@@ -509,6 +509,14 @@ class InvitedSiteJoined(Statement):
     site: str
 
 
+@statement("computer_joined", "{person} has joined with the computer {computer}")
+class ComputerJoined(Statement):
+    """A computer without a site has used an invitation of this one."""
+
+    person: str
+    computer: str
+
+
 @statement("agreement_ended", "ended the agreement with {site}")
 class AgreementEnded(Statement):
     """An operator has ended the agreement with another site or a guest account."""

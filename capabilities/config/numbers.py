@@ -524,6 +524,8 @@ class Numbers(BidNumbers):
     login_link_lifetime_s: float = 600.0
     person_invitation_lifetime_s: float = 7 * 86_400.0
     person_invitation_lifetime_max_s: float = 30 * 86_400.0
+    computers_of_account_max: int = 10
+    computer_links_of_account_max: int = 10  # open ones, and all others of the last day
     logins_per_minute_of_address: int = 30
     oidc_clock_leeway_s: float = 30.0  # between an identity provider's clock and ours
     oidc_login_max_s: float = (

@@ -29,6 +29,7 @@ PERSONAL_CAPABILITIES = (
     "/dms/cap/check",
     "/dms/cap/inspect",
     "/dms/cap/waive",
+    "/dms/computer",
     "/dms/me",
     "/dms/node/deployment/share/leave",
     "/dms/notice",

@@ -29,3 +29,14 @@ def create_guest_account(name: str, expires_at: datetime) -> Identity:
     grant_capabilities(site, identity.did, FETCH_CAPABILITIES, FETCH_LIFETIME)
     grant_capabilities(site, identity.did, WORK_CAPABILITIES, expires_at - timezone.now())
     return identity
+
+
+@transaction.atomic
+def renew_guest_agreement(identity: Identity, expires_at: datetime) -> None:
+    """Let a guest run work until `expires_at`. An agreement in force is never shortened."""
+    agreement, now = GuestAgreement.objects.select_for_update().get(identity=identity), timezone.now()
+    if agreement.is_in_force(now) and agreement.expires_at >= expires_at:
+        return
+    agreement.expires_at, agreement.ended_at = expires_at, None
+    agreement.save(update_fields=["expires_at", "ended_at"])
+    grant_capabilities(get_site_identity(), identity.did, WORK_CAPABILITIES, expires_at - now)

@@ -32,8 +32,8 @@ class User(AbstractUser):  # type: ignore[django-manager-missing]
     )
 
 
-class LoginLink(models.Model):
-    """A link that logs in once, printed by `./dms people login-link`. The row stores only its SHA-256."""
+class LoginLink(Credential):
+    """A link that logs in once, from `./dms people login-link` or for a computer. The row stores only its SHA-256."""
 
     user = models.ForeignKey(
         User,
@@ -135,6 +135,15 @@ class PersonInvitation(Recorded, Credential):
         on_delete=models.SET_NULL,
         related_name="+",
         help_text="The account that was created with the invitation.",
+    )
+    computer_link = models.OneToOneField(
+        "node.Invitation",
+        null=True,
+        blank=True,
+        on_delete=models.CASCADE,
+        related_name="+",
+        editable=False,
+        help_text="The link with which a computer can use the invitation in place of a browser, if any.",
     )
 
     def __str__(self) -> str:

@@ -37,6 +37,7 @@ from dmsweb.accounts.roles import (
 from node.guests.agreement_selectors import query_guest_agreements
 from node.guests.agreements import end_guest_agreement, unblock_guest_account
 from node.models import Invitation, Node
+from node.peers.services.endpoint import reload_endpoint
 from node.wake import enqueue_on_commit
 
 ANOTHER_NAME = f"choose another name, or print a link for an existing account: {DMS} people login-link NAME"
@@ -211,6 +212,8 @@ def set_user_active(user: User, active: bool, *, by: Identity | None = None) -> 
             suspend_role(user.identity)
             _revoke_user_access(user)
         announce_account_change(user.pk)
+        if user.identity.computers.exists():
+            reload_endpoint()
     return user
 
 
@@ -257,31 +260,39 @@ def require_strong_password(password: str, user: User) -> None:
         raise _build_validation_refusal("password", error) from None
 
 
-def create_login_link(user: User) -> str:
-    """Create a one-time login link; return its path on this site."""
+def create_login_link(user: User, *, made_with: str = "") -> str:
+    """Create a one-time login link; return its path on this site. `made_with` is the key of a computer's API token."""
     secret = secrets.token_urlsafe(32)
     LoginLink.objects.create(
         user=user,
         digest=hash_link_secret(secret),
+        made_with=made_with,
         expires_at=timezone.now() + timedelta(seconds=NUMBERS.login_link_lifetime_s),
     )
     return reverse("login-link", args=[secret])
 
 
-def redeem_login_link(secret: str) -> User:
-    """Use up a login link and return its user; raise Refusal if it is unknown, used or expired."""
+def redeem_login_link(secret: str, *, made_with: str = "") -> LoginLink:
+    """Use up a login link and return it; raise Refusal if it is unknown, used or expired.
+
+    With `made_with`, only a link of that API token counts.
+    """
     now = timezone.now()
     # One conditional UPDATE lets only one of two simultaneous clicks in.
     used = LoginLink.objects.filter(digest=hash_link_secret(secret), used_at=None, expires_at__gt=now)
+    if made_with:
+        used = used.filter(made_with=made_with)
     if used.update(used_at=now) == 1:
         link = LoginLink.objects.select_related("user").get(digest=hash_link_secret(secret))
         if link.user.is_active:
-            return link.user
+            return link
     raise Refusal(
         "login_link_spent",
         "this login link has been used or has expired",
         status=403,
-        hint=f"`{DMS} people login-link` prints a new one",
+        hint=f"`{DMS} open` logs you in again"
+        if made_with
+        else f"`{DMS} people login-link` prints a new one",
     )
 
 

@@ -51,6 +51,7 @@ class Caller(TypedDict):
     role: str
     role_lapse: NotRequired[str]  # since release 0.6
     root: bool
+    guest: NotRequired[bool]  # since release 0.8
     capabilities: list[str]
     release: NotRequired[str]  # since release 0.6
 
@@ -72,6 +73,7 @@ class MeView(APIView):
             "role": get_role_name(identity),
             "role_lapse": load_role_lapse(identity),
             "root": root,
+            "guest": identity.is_guest_account,
             "capabilities": ["/"] if root else sorted(held),
             "release": get_release_version(),
         }

@@ -65,8 +65,8 @@ TOPICS = (
     ),
     Topic(
         "Your access",
-        "Who you are, your API tokens, and the behaviors that you may invoke.",
-        "me tokens login behaviors dms/token",
+        "Who you are, your API tokens and computers, and the behaviors that you may invoke.",
+        "me tokens login behaviors dms/token dms/computer dms/me",
     ),
     Topic(
         "Notices",

@@ -25,7 +25,7 @@ from deployments.models import Access, Deployment, Hook, ServiceToken, Sharing, 
 from dmsweb.accounts.models import ApiToken, PersonInvitation, User
 from dmsweb.backup.databases import get_database_vendor
 from dmsweb.home import Home
-from node.models import Invitation, Peer
+from node.models import Computer, Invitation, Peer
 from node.notices.models import Channel
 
 ALIAS: Final = "replaced"
@@ -79,6 +79,7 @@ def _list_access_kinds(now: datetime) -> list[AccessKind]:
             ("digest",),
             lambda rows: rows.update(revoked_at=now, expiry=now),
         ),
+        AccessKind("joined computers", Computer.objects.all(), ("endpoint_key", "token_key")),
         AccessKind("service tokens", ServiceToken.objects.filter(unexpired), ("digest",)),
         AccessKind("deploy hooks", Hook.objects.filter(unexpired), ("digest",)),
         AccessKind("notification channels", Channel.objects.exclude(sealed=None), ("pk",)),

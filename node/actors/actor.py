@@ -250,7 +250,8 @@ class Actor:
     ) -> AuthorizedInvocation:
         subject = envelope.sender.id_did
         claimed_did = envelope.sender.did or subject
-        paths = (entry.path,)
+        capability = entry.granted_with or entry.path
+        paths = (capability,)
         if envelope.broadcast:
             decision = context.admit_broadcast(
                 claimed_did, subject, envelope.topic, paths, envelope.capabilities, now_ns
@@ -266,7 +267,7 @@ class Actor:
             held_tokens = selectors.list_held_tokens(subject)
             topic = envelope.topic if envelope.broadcast else ""
             stored_token_decision = decide_access(
-                context, subject, entry.path, held_tokens, now_ns, topic=topic
+                context, subject, capability, held_tokens, now_ns, topic=topic
             )
             decision = stored_token_decision if stored_token_decision.allowed else decision
         if not decision.allowed:

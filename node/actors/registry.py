@@ -68,7 +68,8 @@ class Behavior:
     `repeatable`: a second run does no harm, so a request with an Idempotency-Key runs again after a crash.
     `outlasts_agreement`: every site that is or was a peer may invoke it without a token, so the handler must check
     that the request concerns that site's own work. `is_audited_later`: says of a request that the work which it
-    begins writes its own entry, so the allowed invocation needs none.
+    begins writes its own entry, so the allowed invocation needs none. `granted_with`: the capability that the sender of
+    an envelope needs, if that is not the behavior's own path.
 
     A path with `{id}` declares the behavior for every ensemble, with a capability for each. `template` is then this
     declared path, and `path` has the id.
@@ -86,6 +87,7 @@ class Behavior:
     repeatable: bool = False
     outlasts_agreement: bool = False
     is_audited_later: Callable[[Any], bool] | None = None
+    granted_with: str = ""
     template: str = ""
 
     @property
@@ -150,6 +152,7 @@ def behavior[Request: Message, Response: Message](
     repeatable: bool = False,
     outlasts_agreement: bool = False,
     is_audited_later: Callable[[Request], bool] | None = None,
+    granted_with: str = "",
 ) -> Callable[[Callable[[Call, Request], Response]], Callable[[Call, Request], Response]]:
     """Declare the decorated function as the handler of `path`."""
 
@@ -168,6 +171,7 @@ def behavior[Request: Message, Response: Message](
                 repeatable=repeatable,
                 outlasts_agreement=outlasts_agreement,
                 is_audited_later=is_audited_later,
+                granted_with=granted_with,
             )
         )
         return handler

@@ -41,9 +41,12 @@ class GuestAgreement(Recorded):
 
 
 class Computer(Recorded):
-    """A computer of a guest or of another person, whose key the site's endpoint accepts. To revoke it, delete it."""
+    """A computer of a guest or of another person, whose key the site's endpoint accepts.
 
-    not_recorded = ("last_seen_at",)
+    It is deleted when its API token is revoked.
+    """
+
+    not_recorded = ("last_seen_at", "sealed_token")
 
     identity = models.ForeignKey(
         Identity,
@@ -58,6 +61,10 @@ class Computer(Recorded):
     name = models.CharField(max_length=60, help_text="The name that the computer sent when it joined.")
     token_key = models.CharField(
         "API token", max_length=64, help_text="The key of the API token that the computer got when it joined."
+    )
+    sealed_token = models.BinaryField(
+        "encrypted token",
+        help_text="That API token, encrypted. The computer gets it again with each further link.",
     )
     created_at = models.DateTimeField(
         default=timezone.now, editable=False, help_text="When the computer joined."

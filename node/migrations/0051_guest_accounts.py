@@ -20,6 +20,7 @@ class Migration(migrations.Migration):
                 ('endpoint_key', models.CharField(help_text="The public key of the computer's iroh endpoint, in hex.", max_length=64, unique=True)),
                 ('name', models.CharField(help_text='The name that the computer sent when it joined.', max_length=60)),
                 ('token_key', models.CharField(help_text='The key of the API token that the computer got when it joined.', max_length=64, verbose_name='API token')),
+                ('sealed_token', models.BinaryField(help_text='That API token, encrypted. The computer gets it again with each further link.', verbose_name='encrypted token')),
                 ('created_at', models.DateTimeField(default=django.utils.timezone.now, editable=False, help_text='When the computer joined.')),
                 ('last_seen_at', models.DateTimeField(blank=True, help_text='When the computer last sent a request. Empty if it never has.', null=True)),
                 ('identity', models.ForeignKey(help_text='The person to whom the computer belongs.', on_delete=django.db.models.deletion.CASCADE, related_name='computers', to='capabilities.identity', verbose_name='person')),
@@ -39,5 +40,25 @@ class Migration(migrations.Migration):
             options={
                 'abstract': False,
             },
+        ),
+        migrations.AddField(
+            model_name='invitation',
+            name='admits_guest',
+            field=models.BooleanField(db_default=False, default=False, editable=False, help_text='Whether a computer without a site can use the invitation, and gets a guest account.'),
+        ),
+        migrations.AddField(
+            model_name='invitation',
+            name='account',
+            field=models.ForeignKey(blank=True, editable=False, help_text='The existing account to which the invitation adds a computer, if any.', null=True, on_delete=django.db.models.deletion.CASCADE, related_name='computer_invitations', to='capabilities.identity'),
+        ),
+        migrations.AlterField(
+            model_name='invitation',
+            name='used_by',
+            field=models.CharField(blank=True, editable=False, help_text='The DID of the site or account that joined.', max_length=160),
+        ),
+        migrations.AlterField(
+            model_name='notice',
+            name='kind',
+            field=models.CharField(choices=[('ended', 'ended'), ('failed', 'failed'), ('restarting', 'restarting'), ('went_back', 'went_back'), ('left_queue', 'left_queue'), ('nearly_used', 'nearly_used'), ('must_move', 'must_move'), ('shared', 'shared'), ('budget', 'budget'), ('node_lost', 'node_lost'), ('new_leader', 'new_leader'), ('site_lost', 'site_lost'), ('back_online', 'back_online'), ('site_late', 'site_late'), ('disk_full', 'disk_full'), ('gpu_faulty', 'gpu_faulty'), ('firewall_down', 'firewall_down'), ('backup_failed', 'backup_failed'), ('expiring', 'expiring'), ('joined', 'joined'), ('agreement_ended', 'agreement_ended'), ('contract', 'contract'), ('statement', 'statement')], help_text='The type of the notice, by which people choose what each channel sends.', max_length=20),
         ),
     ]

@@ -84,6 +84,7 @@ class Kind(StrEnum):
     FIREWALL_DOWN = "firewall_down"
     BACKUP_FAILED = "backup_failed"
     EXPIRING = "expiring"
+    JOINED = "joined"
     AGREEMENT_ENDED = "agreement_ended"
     CONTRACT = "contract"
     STATEMENT = "statement"
@@ -161,6 +162,7 @@ NOTICE_KIND_INFO: Final[Mapping[Kind, NoticeKindInfo]] = {
     Kind.EXPIRING: NoticeKindInfo(
         "A certificate or grant is about to end", "certificate", Severity.WARNING, operators=True
     ),
+    Kind.JOINED: NoticeKindInfo("A site or computer has joined", "user-plus", Severity.INFO),
     Kind.AGREEMENT_ENDED: NoticeKindInfo(
         "The agreement with a site or a guest has ended", "world", Severity.WARNING, operators=True
     ),

@@ -428,7 +428,7 @@ class Outgoing(models.Model):
 
 
 class Invitation(Recorded, Credential):
-    """An invitation to join this site: one site can use it, until it expires or is withdrawn.
+    """An invitation to join this site: one site or computer can use it, until it expires or is withdrawn.
 
     Its link contains a private key, of which only the DID is stored here. A token lets this DID, and nobody else, call
     the behavior that accepts the invitation.
@@ -451,6 +451,21 @@ class Invitation(Recorded, Credential):
         db_default=False,
         editable=False,
         help_text="Whether the invited machine becomes a host of this site, and so gets the site's keys.",
+    )
+    admits_guest = models.BooleanField(
+        default=False,
+        db_default=False,
+        editable=False,
+        help_text="Whether a computer without a site can use the invitation, and gets a guest account.",
+    )
+    account = models.ForeignKey(
+        Identity,
+        null=True,
+        blank=True,
+        on_delete=models.CASCADE,
+        related_name="computer_invitations",
+        editable=False,
+        help_text="The existing account to which the invitation adds a computer, if any.",
     )
     is_shared = models.BooleanField(
         "shared pool",
@@ -497,7 +512,7 @@ class Invitation(Recorded, Credential):
         help_text="When a site joined with the invitation. Empty while the invitation is unused.",
     )
     used_by = models.CharField(
-        max_length=160, blank=True, editable=False, help_text="The DID of the site that joined."
+        max_length=160, blank=True, editable=False, help_text="The DID of the site or account that joined."
     )
     granted = models.JSONField(
         "granted token",

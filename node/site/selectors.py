@@ -5,6 +5,7 @@ Each call reads the row, so a change counts in every process at once.
 
 from django.conf import settings
 
+from node.guests.rules import TUNNEL_HOST
 from node.site.models import SiteSettings
 from node.site.rules import PublicNames
 
@@ -38,4 +39,4 @@ def get_apps_domain() -> str:
 
 def list_own_hostnames() -> list[str]:
     """Return the host names at which the site's own pages answer."""
-    return [*settings.ALLOWED_HOSTS, *load_public_names().hosts]
+    return [host for host in (*settings.ALLOWED_HOSTS, *load_public_names().hosts) if host != TUNNEL_HOST]

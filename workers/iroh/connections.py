@@ -14,7 +14,13 @@ from typing import TYPE_CHECKING, Final
 
 from capabilities.config.numbers import NUMBERS
 from node.peers.rules.endpoint import ConnectionStatus, EndpointAddress
-from workers.iroh.control import SENDER_HEADER, UNKNOWN_SENDER, WEB_SOCKETS, format_known_sender
+from workers.iroh.control import (
+    SENDER_HEADER,
+    UNKNOWN_SENDER,
+    WEB_SOCKETS,
+    format_computer_sender,
+    format_known_sender,
+)
 from workers.iroh.streams import PROVEN_S, READY, splice_stream
 
 if TYPE_CHECKING:
@@ -26,6 +32,8 @@ logger = logging.getLogger(__name__)
 HANDSHAKE_PAUSE_S: Final = 0.02
 UNKNOWN_STREAM_PAUSE_S: Final = 0.1
 UNKNOWN_CHECK_S: Final = 0.1
+# A computer that revokes itself gets so long to read the response.
+REVOKED_GRACE_S: Final = 1.0
 # A machine acknowledges data within one round trip, however busy its site is, and within two if a packet is lost.
 SILENT_ROUND_TRIPS: Final = 2.5
 SILENT_MARGIN_S: Final = 0.05
@@ -82,6 +90,7 @@ class ConnectionManager:
         self._endpoint, self._tasks = endpoint, tasks
         self._serve_stream, self._on_connected = serve_stream, on_connected
         self._known_sites: dict[str, EndpointAddress] = {}
+        self._computer_keys: frozenset[str] = frozenset()
         # The oldest first. Two sites that dial each other at the same time keep both connections.
         self._connections: list[_OpenConnection] = []
         self._dials: dict[str, _Dial] = {}
@@ -96,6 +105,10 @@ class ConnectionManager:
             if self._find_newest(address.key) is None:
                 self._start_dial(address)
         self._close_replaced_connections()
+
+    def set_computer_keys(self, keys: Iterable[str]) -> None:
+        """Replace the keys of the registered computers. They may connect as known sites do, but are never dialled."""
+        self._computer_keys = frozenset(keys)
 
     def read_statuses(self) -> dict[str, ConnectionStatus]:
         """Return the path of the newest connection to each known site."""
@@ -170,6 +183,14 @@ class ConnectionManager:
                     await asyncio.wait_for(self._connection_added.wait(), 1.0)
         return entry
 
+    def _is_known(self, key: str) -> bool:
+        return key in self._known_sites or key in self._computer_keys
+
+    def _name_sender(self, key: str) -> str:
+        if key in self._computer_keys:
+            return format_computer_sender(key)
+        return format_known_sender(key) if key in self._known_sites else UNKNOWN_SENDER
+
     def _find_newest(self, key: str) -> _OpenConnection | None:
         for entry in reversed(self._connections):
             if entry.connection.key == key and entry.connection.is_open:
@@ -215,7 +236,7 @@ class ConnectionManager:
             while True:
                 stream = await entry.connection.accept_stream()
                 serving = self._tasks.create_task(self._serve_incoming_stream(entry, stream))
-                if key not in self._known_sites:
+                if not self._is_known(key):
                     await serving
                     await asyncio.sleep(UNKNOWN_STREAM_PAUSE_S)
         except ConnectionError as error:
@@ -226,11 +247,10 @@ class ConnectionManager:
 
     async def _serve_incoming_stream(self, entry: _OpenConnection, stream: Stream) -> None:
         key = entry.connection.key
-        sender = format_known_sender(key) if key in self._known_sites else UNKNOWN_SENDER
         entry.proven_until = time.monotonic() + PROVEN_S
         async with self._track_stream(entry, stream):
             try:
-                await self._serve_stream(stream, sender)
+                await self._serve_stream(stream, self._name_sender(key))
             except OSError as error:
                 logger.debug("a stream of %s has failed: %r", key, error)
 
@@ -246,7 +266,7 @@ class ConnectionManager:
     async def _limit_while_unknown(self, entry: _OpenConnection) -> None:
         """Close a connection whose key does not become known in time, or stops being known."""
         connection = entry.connection
-        while connection.key not in self._known_sites:
+        while not self._is_known(connection.key):
             is_too_old = time.monotonic() > entry.opened_at + NUMBERS.iroh_unknown_connection_s
             # The library buffers what arrives, whether or not we read it.
             if is_too_old or connection.count_received_bytes() > NUMBERS.iroh_unknown_connection_max_bytes:
@@ -255,8 +275,9 @@ class ConnectionManager:
             await asyncio.sleep(UNKNOWN_CHECK_S)
         connection.allow_streams(NUMBERS.iroh_streams_of_connection_max)
         self._once_connected_keys.add(connection.key)
-        while connection.key in self._known_sites:
+        while self._is_known(connection.key):
             await asyncio.sleep(NUMBERS.iroh_check_s)
+        await asyncio.sleep(REVOKED_GRACE_S)
         connection.close()
 
     def _close_excess_connections(self, key: str) -> None:
@@ -266,7 +287,7 @@ class ConnectionManager:
         of_strangers = [
             entry
             for entry in still_open
-            if not entry.was_dialled and entry.connection.key not in self._known_sites
+            if not entry.was_dialled and not self._is_known(entry.connection.key)
         ]
         for entry in (
             *of_key[: -NUMBERS.iroh_connections_of_key_max],

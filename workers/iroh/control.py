@@ -19,6 +19,7 @@ SENDER_HEADER: Final = b"dms-endpoint-sender"
 # Keys cost nothing to make, so all unknown ones count as one sender.
 UNKNOWN_SENDER: Final = "iroh:unknown"
 KNOWN_SENDER_PATTERN: Final = re.compile("iroh:[0-9a-f]{32}")
+COMPUTER_SENDER_PATTERN: Final = re.compile("computer:[0-9a-f]{32}")
 # So much of a request may travel before the other site has accepted its stream.
 FIRST_BYTES_MAX: Final = 65_536
 READ_STATUS: Final = "status"
@@ -27,8 +28,13 @@ STATUS_ADAPTER: Final = TypeAdapter(EndpointStatus)
 
 
 def format_known_sender(key: str) -> str:
-    """Return the sender's name for a known key. It has half of the key, which fits the audit log."""
+    """Return the sender's name for a known site's key. It has half of the key, which fits the audit log."""
     return f"iroh:{key[:32]}"
+
+
+def format_computer_sender(key: str) -> str:
+    """Return the sender's name for the key of a registered computer."""
+    return f"computer:{key[:32]}"
 
 
 class EndpointClient:

@@ -21,7 +21,12 @@ from capabilities.rules.refusal import Refusal
 from node.models import Peer
 from node.peers.rules.endpoint import EndpointAddress, EndpointSettings, EndpointState, EndpointStatus
 from node.peers.services import hello
-from node.peers.services.endpoint import is_endpoint_enabled, list_peer_endpoints, load_endpoint_settings
+from node.peers.services.endpoint import (
+    is_endpoint_enabled,
+    list_computer_keys,
+    list_peer_endpoints,
+    load_endpoint_settings,
+)
 from node.peers.services.peers import refresh_peer_pages
 from node.wake import NETWORK_QUEUE, enqueue_now
 from workers.iroh.addresses import choose_endpoint_port, list_announced_addresses, select_published_addresses
@@ -36,10 +41,11 @@ CLOSE_S: Final = 2.0
 
 @dataclass(frozen=True, slots=True)
 class SiteState:
-    """The settings of the endpoint, and the endpoints of the known sites."""
+    """The settings of the endpoint, the endpoints of the known sites, and the keys of the registered computers."""
 
     settings: EndpointSettings
     peers: tuple[EndpointAddress, ...] = ()
+    computer_keys: frozenset[str] = frozenset()
 
 
 class EndpointRunner:
@@ -71,7 +77,7 @@ class EndpointRunner:
                 self._state, self._problem = EndpointState.OFF, ""
 
     async def reload(self) -> None:
-        """Read the settings and the known sites again."""
+        """Read the settings and the known keys again."""
         try:
             state = await self._call_site(load_site_state)
         except DatabaseError as error:
@@ -85,6 +91,7 @@ class EndpointRunner:
         self._site_state = state
         if self._connections is not None:
             self._connections.set_known_sites(state.peers)
+            self._connections.set_computer_keys(state.computer_keys)
 
     def read_status(self) -> EndpointStatus:
         """Return the state, the address and the connections."""
@@ -145,6 +152,7 @@ class EndpointRunner:
                 self._endpoint, self._connections = endpoint, connections
                 self._state, self._problem = EndpointState.STARTING, ""
                 connections.set_known_sites(self._site_state.peers)
+                connections.set_computer_keys(self._site_state.computer_keys)
                 tasks.create_task(connections.accept_connections())
                 await self._wait_for_addresses(endpoint)
                 self._state = EndpointState.UP
@@ -200,7 +208,7 @@ def load_site_state() -> SiteState:
     try:
         if not is_endpoint_enabled():
             return SiteState(EndpointSettings())
-        return SiteState(load_endpoint_settings(), tuple(list_peer_endpoints()))
+        return SiteState(load_endpoint_settings(), tuple(list_peer_endpoints()), list_computer_keys())
     finally:
         close_database_connection()
 

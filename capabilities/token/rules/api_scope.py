@@ -38,13 +38,15 @@ class ApiTokenScope:
     """The scope of an API token.
 
     Empty `capabilities` means all of the user's. `deployment` is an id or empty. If `until` is None, the token does
-    not expire. `key` is the prefix that identifies the token.
+    not expire. `key` is the prefix that identifies the token. With `is_login`, the caller does not hold the token, but
+    a browser login that was created with it.
     """
 
     capabilities: tuple[str, ...] = ()
     deployment: str = ""
     until: datetime | None = None
     key: str = ""
+    is_login: bool = False
 
     @property
     def is_unrestricted(self) -> bool:

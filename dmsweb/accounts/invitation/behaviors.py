@@ -4,6 +4,7 @@ from pydantic import Field
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from dmsweb.accounts.computer.links import add_computer_link, list_computer_link_warnings
 from dmsweb.accounts.invitation import services as invitations
 from dmsweb.accounts.models import PersonInvitation
 from node.actors.registry import Call, behavior
@@ -21,6 +22,11 @@ class InviteRequest(Message):
     days: float | None = Field(None, alias="Days", gt=0, description="Lifetime of the link in days.")
     team: str = Field(
         "", alias="Team", max_length=130, description="ORGANISATION/TEAM that the person also joins."
+    )
+    for_computer: bool = Field(
+        False,
+        alias="Computer",
+        description="Also create a link for `machines join` on the person's computer.",
     )
 
 
@@ -42,6 +48,14 @@ class InviteResponse(InvitationEntry):
     """
 
     link: str = Field(alias="Link")
+    computer_link: str | None = Field(
+        None,
+        alias="ComputerLink",
+        description="The link for a computer. Only one of the two links can be used.",
+    )
+    warnings: list[str] | None = Field(
+        None, alias="Warnings", description="Reasons that may keep the computer from joining."
+    )
 
 
 class InvitationListResponse(Message):
@@ -86,7 +100,11 @@ def user_invite(call: Call, request: InviteRequest) -> InviteResponse:
     row, path = invitations.invite_person(
         by=call.invoker, role=request.role, days=request.days, name=request.name, team=request.team
     )
-    return InviteResponse.model_validate(_serialize_invitation(row) | {"Link": f"{get_site_address()}{path}"})
+    response = _serialize_invitation(row) | {"Link": f"{get_site_address()}{path}"}
+    if request.for_computer:
+        link = add_computer_link(call, row)
+        response |= {"ComputerLink": link.text(), "Warnings": list_computer_link_warnings(call, link) or None}
+    return InviteResponse.model_validate(response)
 
 
 @behavior("/dms/user/invitation/list", request=Empty, response=InvitationListResponse)

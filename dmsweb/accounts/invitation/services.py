@@ -22,6 +22,7 @@ from capabilities.services import ensure_user_identity, get_api_token_key
 from dmsweb.accounts.models import PersonInvitation, User
 from dmsweb.accounts.roles import assign_role, get_role, require_can_grant
 from dmsweb.accounts.services import build_unsaved_user, hash_link_secret, save_new_user
+from node.models import Invitation
 
 SESSION_KEY = "dms_invitation"
 
@@ -102,6 +103,16 @@ def accept_person_invitation(secret: str, name: str, password: str) -> User:
     return user
 
 
+@transaction.atomic
+def accept_invitation_of_computer(link: Invitation, name: str) -> User:
+    """Create the account, without a password, of the invitation to which a computer's link belongs."""
+    digest = PersonInvitation.objects.filter(computer_link=link).values_list("digest", flat=True).first()
+    row = get_invitation_by_digest(digest or "")
+    user = save_new_user(build_unsaved_user(name), role=row.role.name, by=row.created_by)
+    _consume_invitation(row, user)
+    return user
+
+
 def redeem_invitation_for_user(digest: str, user: User) -> None:
     """Use up an invitation for an account that a login through an identity provider has created."""
     with transaction.atomic():
@@ -110,9 +121,12 @@ def redeem_invitation_for_user(digest: str, user: User) -> None:
         _consume_invitation(row, user)
 
 
+@transaction.atomic
 def revoke_person_invitation(pk: int) -> None:
-    """Withdraw an invitation."""
-    if not list_open_person_invitations().filter(pk=pk).order_by().delete()[0]:
+    """Withdraw an invitation, with its link for a computer."""
+    rows = list_open_person_invitations().filter(pk=pk).order_by()
+    Invitation.objects.filter(pk__in=rows.values("computer_link")).update(ended_at=timezone.now())
+    if not rows.delete()[0]:
         raise not_found("invitation", pk)
 
 

@@ -1,6 +1,7 @@
 """This site's rules for django-allauth: sign-up by invitation only, and encrypted second factors."""
 
 from copy import copy
+from ipaddress import ip_address
 from typing import Any
 from urllib.parse import urljoin, urlsplit
 
@@ -35,7 +36,7 @@ from dmsweb.site.values import EffectiveSettings
 
 EMAIL_SENT_TEMPLATE = "account/messages/email_confirmation_sent.txt"
 NO_EMAIL_MESSAGE = "This site sends no e-mail. It saved the address, but cannot verify it."
-UNKNOWN_ADDRESS = "0.0.0.0"  # a client on a unix socket has no address
+UNKNOWN_ADDRESS = "0.0.0.0"  # a client on a unix socket or at the endpoint has no address
 FACTOR = b"dms:second-factor:1"
 SEALED = "sealed:"
 
@@ -48,8 +49,11 @@ class AccountAdapter(DefaultAccountAdapter):  # type: ignore[misc]
         return False
 
     def get_client_ip(self, request: HttpRequest) -> str:
-        """Return the client's address as the audit log has it."""
-        return get_caller_address(request) or UNKNOWN_ADDRESS
+        """Return the client's address as the audit log has it, if that is an IP address."""
+        try:
+            return str(ip_address(get_caller_address(request)))
+        except ValueError:
+            return UNKNOWN_ADDRESS
 
     def get_from_email(self) -> str:
         """Return the sender that the site's settings name."""

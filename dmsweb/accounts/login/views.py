@@ -3,20 +3,24 @@
 from http import HTTPStatus
 from typing import Any
 
+from allauth.account.utils import perform_login
 from allauth.account.views import LoginView, PasswordResetDoneView, PasswordResetView
 from allauth.mfa.models import Authenticator
 from allauth.usersessions.models import UserSession
 from allauth.usersessions.views import ListUserSessionsView
 from django.contrib import messages
-from django.contrib.auth import login
+from django.contrib.auth import login, logout
 from django.contrib.auth.decorators import login_required
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect, render
 from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_http_methods, require_safe
 
+from capabilities.caller import LOGIN_MADE_WITH
 from capabilities.rules.refusal import Refusal
+from dmsweb.accounts.computer.middleware import get_tunnel_token_key
 from dmsweb.accounts.mail import can_send_mail
+from dmsweb.accounts.models import LoginLink
 from dmsweb.accounts.openid.provider import load_login_provider_name
 from dmsweb.accounts.services import redeem_login_link
 
@@ -58,12 +62,25 @@ def login_link(request: HttpRequest, token: str) -> HttpResponse:
     if request.method != "POST":
         return render(request, "pages/login_link.html")
     try:
-        user = redeem_login_link(token)
+        link = redeem_login_link(token, made_with=get_tunnel_token_key(request))
     except Refusal as refusal:
         return render(request, "pages/login_link.html", {"refusal": refusal}, status=refusal.status)
-    login(request, user, backend=BACKEND)
+    if link.made_with:
+        return _begin_computer_login(request, link)
+    login(request, link.user, backend=BACKEND)
     record_login_session(request)
     return redirect("overview")
+
+
+def _begin_computer_login(request: HttpRequest, link: LoginLink) -> HttpResponse:
+    """Log in as after a correct password, so that an account with a second factor is asked for it."""
+    if request.user.pk == link.user_id:
+        return redirect("overview")
+    # Django would empty the session of another account only later, together with the token's key.
+    logout(request)
+    request.session[LOGIN_MADE_WITH] = link.made_with
+    response: HttpResponse = perform_login(request, link.user)
+    return response
 
 
 PK_DIGITS = 19  # the number of digits of the largest integer in a database

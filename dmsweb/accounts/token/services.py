@@ -25,6 +25,7 @@ from deployments.models import Access, Hook, ServiceToken, SubnetClient, WebAddr
 from deployments.networks.client_services import disconnect_subnet_client
 from deployments.networks.statements import DisconnectCause
 from deployments.selectors import deployment_get
+from dmsweb.accounts.computer.registrations import remove_computers
 from dmsweb.accounts.live import announce_account_change
 from dmsweb.accounts.models import ApiToken, PersonInvitation, User
 from node.models import Invitation
@@ -175,7 +176,7 @@ def find_api_token(text: str) -> ApiToken | None:
 
 def revoke_dependent_credentials(keys: Collection[str], now: datetime) -> list[str]:
     """End the credentials, other than API tokens, that the tokens with these keys have created. Return their names."""
-    ended: list[str] = []
+    ended = remove_computers(keys)
 
     service_tokens = ServiceToken.objects.filter(made_with__in=keys, expires_at__gt=now)
     ended += [f"the service token {key}" for key in service_tokens.values_list("key", flat=True)]

@@ -26,9 +26,13 @@ DEPLOYMENTS_SHOWN = 50
 @login_required
 @require_http_methods(["GET", "POST"])
 def tokens(request: HttpRequest) -> HttpResponse:
-    """List the person's API tokens; a POST creates one and shows its text."""
+    """List the person's API tokens; a POST creates one and shows its text, or a link for a computer."""
     new_token, refusal, form = None, None, request.POST
-    if request.method == "POST":
+    computer_link = None
+    if "computer" in form:
+        with flash_refusals(request):
+            computer_link = invoke_as_user(request, "/dms/computer/invite", {})
+    elif request.method == "POST":
         payload: dict[str, object] = {
             "Name": form.get("name", "").strip() or "token",
             "Capabilities": form.get("capabilities", "").split(),
@@ -46,6 +50,7 @@ def tokens(request: HttpRequest) -> HttpResponse:
         "tokens": list_valid_api_tokens(request.user),  # type: ignore[arg-type]
         "made": new_token["Token"] if new_token else "",
         "made_name": new_token["Name"] if new_token else "",
+        "computer_link": computer_link,
         "refusal": refusal,
         "form": form if refusal else {},
         "held": list_held_capabilities(identity),

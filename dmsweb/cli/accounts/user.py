@@ -148,10 +148,17 @@ def role_(session: Session, name: str, role: str) -> None:
     help="Days for which the link is valid; default: 7.",
 )
 @click.option("--team", default="", metavar="ORG/TEAM", help="Team that the person joins, too.")
-def invite(session: Session, role: str, name: str, days: float | None, team: str) -> None:
+@click.option(
+    "--computer",
+    is_flag=True,
+    help=f"Print a link for `{DMS} machines join` on the person's computer, which works through home routers.",
+)
+def invite(session: Session, role: str, name: str, days: float | None, team: str, computer: bool) -> None:
     payload = {"Role": role, "Name": name, "Team": team} | ({} if days is None else {"Days": days})
-    response = invoke_local_or_remote(session, "/dms/user/invite", payload)
-    link = response["Link"]
+    response = invoke_local_or_remote(
+        session, "/dms/user/invite", payload | ({"Computer": True} if computer else {})
+    )
+    link = response.get("ComputerLink") or response["Link"]
     if link.startswith("/"):
         link = f"{session.client.web_url}{link}" if session.url else _build_absolute_url(session, link)
     document = {
@@ -161,7 +168,9 @@ def invite(session: Session, role: str, name: str, days: float | None, team: str
         "id": response["ID"],
     }
     session.show(document, link)
-    for text in list_invitation_warnings([link]):
+    if computer:
+        session.output.log(f"\nThe link works once. On the person's computer, run: {DMS} machines join LINK")
+    for text in response.get("Warnings", ()) if computer else list_invitation_warnings([link]):
         session.output.log(f"note: {text}")
 
 

@@ -24,6 +24,7 @@ COMMANDS: Final = {
     "compare": "comparisons:compare",
     "completion": "launch.completion:completion",
     "compose": "compose.compose:compose",
+    "computers": "accounts.computer:computers",
     "connect": "networks.connect:connect",
     "connection": "machines.connection:connection",
     "contract": "costs.contract:contract",
@@ -157,7 +158,7 @@ NOUNS: Final = {
         default="month",
     ),
     "people": Noun(
-        "Manage accounts, teams, roles and rights.", "team roles cap key", own="accounts.user:user"
+        "Manage accounts, teams, roles and rights.", "computers team roles cap key", own="accounts.user:user"
     ),
     "activity": Noun("Show who did what, and your notices.", "notice", own="permissions.audit:audit"),
     "site": Noun(

@@ -5,6 +5,7 @@ from collections.abc import Iterable
 import click
 
 from capabilities.rules.product import DMS
+from dmsweb.cli.accounts.computer import invite_own_computer
 from dmsweb.cli.common.behavior_commands import Cells, call_and_print, call_and_print_table
 from dmsweb.cli.common.impact import is_at_terminal, print_remaining_access
 from dmsweb.cli.common.output import EXIT_FAILED, NOTHING, Output, build_table
@@ -192,9 +193,11 @@ def end(out: Output, answer: answers.PeerEndResponse) -> None:
         out.log(f"{describe_remaining_membership(inviter)}.")
 
 
-@cli_command("invite", help="Create a link with which another site joins this one.")
+@cli_command("invite", help="Create a link with which another site or a laptop joins this site.")
 @click.option(
-    "--pool", is_flag=True, help="Pool the machines: each site can run its deployments on those of the other."
+    "--pool",
+    is_flag=True,
+    help="Pool the machines: each site can run its deployments on those of the other. A laptop joins as a guest.",
 )
 @click.option(
     "--shared",
@@ -223,6 +226,7 @@ def end(out: Output, answer: answers.PeerEndResponse) -> None:
     help="Days for which both sites keep their capabilities.",
 )
 @click.option("--note", default="", help="Note that says who the link is for.")
+@click.option("--computer", is_flag=True, help="Add a further computer of yours to your own account.")
 @click.option(
     "--worker", is_flag=True, help="Invite a machine as a worker node of this site, not another site."
 )
@@ -242,11 +246,19 @@ def invite(
     days: float,
     member_days: float,
     note: str,
+    computer: bool,
     worker: bool,
     host: bool,
     node: str,
 ) -> None:
     """Print the link and the capabilities that it gives; with --worker, the command for the other machine."""
+    is_for_others = any((pool, shared, can, want, note, worker, host, node))
+    if computer and is_for_others:
+        raise click.UsageError("--computer takes only --days and --connect")
+    if computer or (not is_for_others and _is_guest(session)):
+        settle_consent(session, connect_mode, is_needed=computer)
+        invite_own_computer(session, days)
+        return
     if worker or host:
         if connect_mode or shared:
             raise click.UsageError(
@@ -277,6 +289,11 @@ def invite(
         _name_pooling_options(session, pool=pool, shared=shared)
 
 
+def _is_guest(session: Session) -> bool:
+    """Say whether the caller has a guest account, which can invite only its own computers."""
+    return bool(session.url and session.get("/me/").get("guest"))
+
+
 def _name_pooling_options(session: Session, *, pool: bool, shared: bool) -> None:
     """Give the whole command for a pool between two homes, if this one has lacked a part of it."""
     consent_options = list_consent_options(session, None)
@@ -304,6 +321,10 @@ def _print_invitation(out: Output, response: answers.PeersInviteResponse) -> Non
         f"\nThe link works for one site until {response['ExpiresAt'][:16]}; whoever has it can join. At that site, run:"
     )
     out.log(f"  {DMS} machines join LINK")
+    if response.get("AdmitsGuest"):
+        out.log(
+            "The same command works on a laptop without a site. It gets a guest account here, and lends nothing."
+        )
     print_mutual_grants(out, "the other site", "this site", response)
     if response.get("Members"):
         out.log(f"the pool's other members: {', '.join(response['Members'])}")

@@ -99,6 +99,11 @@ class InviteResponse(Message):
     )
     needs_onboarding: bool = NEEDS_ONBOARDING
     is_shared: bool = IS_SHARED
+    admits_guest: bool = Field(
+        False,
+        alias="AdmitsGuest",
+        description="A computer without a site can use the link, too, and gets a guest account.",
+    )
     members: list[str] = Field(
         default_factory=list, alias="Members", description="The names of the other sites in that pool."
     )
@@ -227,6 +232,7 @@ def peers_invite(call: Call, request: InviteRequest) -> InviteResponse:
         warnings=list_link_warnings(link, mode, may_consent=call.is_root) or None,
         needs_onboarding=_needs_onboarding(link.offers),
         is_shared=link.is_shared,
+        admits_guest=row.admits_guest,
         members=sorted(str(member.peer) for member in list_fellow_members() if member.pool == row.pool),
         they=describe_granted_paths(link.offers),
         we=describe_granted_paths(link.asks),

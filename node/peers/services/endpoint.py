@@ -1,4 +1,4 @@
-"""This site's iroh endpoint as its other processes see it, and the stored endpoints of other sites."""
+"""This site's iroh endpoint as its other processes see it, and the stored endpoints of sites and computers."""
 
 import logging
 import os
@@ -10,7 +10,7 @@ from django.db.models import F
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from node.models import Peer
+from node.models import Computer, Peer
 from node.outside import OUTSIDE
 from node.peers.rules.delivery import Unreachable
 from node.peers.rules.endpoint import (
@@ -61,7 +61,7 @@ def read_own_endpoint_address() -> str | None:
 
 
 def reload_endpoint() -> None:
-    """Make the endpoint read its settings and the known sites again, once the current transaction has committed."""
+    """Make the endpoint read its settings and the known keys again, once the current transaction has committed."""
     transaction.on_commit(_request_reload)
 
 
@@ -102,5 +102,13 @@ def store_peer_endpoint(peer: Peer, address: EndpointAddress | None) -> None:
 def list_peer_endpoints() -> list[EndpointAddress]:
     """Return the endpoints of the sites that are not blocked, the most recently seen site first."""
     peers = Peer.objects.filter(blocked_at=None).exclude(endpoint_key="")
+    # A site only claims its key, while a computer has proved its own.
+    peers = peers.exclude(endpoint_key__in=Computer.objects.values("endpoint_key"))
     newest_first = peers.order_by(F("last_seen_at").desc(nulls_last=True))
     return [EndpointAddress.parse(text) for text in newest_first.values_list("endpoint_address", flat=True)]
+
+
+def list_computer_keys() -> frozenset[str]:
+    """Return the endpoint keys of the computers whose accounts are enabled."""
+    computers = Computer.objects.filter(identity__user__is_active=True)
+    return frozenset(computers.values_list("endpoint_key", flat=True))

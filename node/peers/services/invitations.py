@@ -14,8 +14,6 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from django.db import transaction
-from django.db.models import Q
-from django.db.models.functions import Coalesce
 from django.utils import timezone
 
 from capabilities import services
@@ -34,8 +32,11 @@ from capabilities.token.rules.tokens import Token, TokenList, covered, verify_to
 from node.actors.actor import get_local_actor
 from node.actors.registry import Call
 from node.gossip.messages import GOSSIP_TASK
+from node.guests.rules import ACCOUNT_LINK_OFFERS
 from node.machines.services.hardware import record_node_event
 from node.models import Invitation, Peer
+from node.notices.rules import Kind
+from node.notices.services import notify_operators, notify_person
 from node.peers.exclusions import clear_agreement_end, find_agreement_end, record_agreement_end
 from node.peers.rules import invitations
 from node.peers.rules.addresses import AddressRecord
@@ -121,49 +122,71 @@ def invite_site(
     asks = invitations.validate_invitation_paths((*want, *pooled), "Want")
     _require_can_grant(call.invoker, offers)
     membership = find_pool_to_extend() if is_shared else None
+    link = build_invitation_link(call, offers, asks, lifetime, agreement_lifetime, is_shared=is_shared)
+    with transaction.atomic():
+        row = store_invitation(call, link, note, pool=membership.pool_did if membership else "")
+        record_node_event(call.node, "invitation", SiteInvited(note), actor=call.invoker.did)
+    return row, link
+
+
+def build_invitation_link(
+    call: Call,
+    offers: tuple[str, ...],
+    asks: tuple[str, ...],
+    lifetime: timedelta,
+    agreement_lifetime: timedelta,
+    *,
+    is_shared: bool = False,
+) -> InvitationLink:
+    """Return a signed link with a new key. This waits for the endpoint, so call it outside a transaction."""
     endpoint = wait_for_endpoint()
     if endpoint is None:
         addresses = require_own_addresses()
     else:
         addresses = [address for address in list_own_addresses() if not is_loopback_address(address)]
-    secret = PrivateKey.generate()
-    expires, until = call.now + lifetime, call.now + agreement_lifetime
-    node = get_site_identity()
     link = InvitationLink(
-        node.did,
+        get_site_identity().did,
         call.node.name,
         tuple(addresses),
-        secret,
-        int(expires.timestamp() * NS),
-        int(until.timestamp() * NS),
+        PrivateKey.generate(),
+        int((call.now + lifetime).timestamp() * NS),
+        int((call.now + agreement_lifetime).timestamp() * NS),
         offers,
         asks,
         tls=read_own_tls_fingerprint(),
         endpoint=endpoint,
         is_shared=is_shared,
     )
-    link = link.sign(custody.node_key())
-    with transaction.atomic():
-        row = Invitation.objects.create(
-            did=link.holder,
-            note=note,
-            is_shared=is_shared,
-            pool=membership.pool_did if membership else "",
-            offers=list(offers),
-            asks=list(asks),
-            created_by=call.invoker,
-            made_with=services.get_api_token_key(call.invoker),
-            expires_at=expires,
-            member_until=until,
-        )
-        # Lists of tokens and the audit log name the link's key by the purpose of the invitation.
-        services.ensure_peer_identity(
-            link.holder, lambda _: f"invitation for {note}" if note else "an invitation"
-        )
-        # The token outlives the link, so that `accept` can tell a late site that its invitation has expired.
-        services.grant_capabilities(node, link.holder, [ACCEPT], lifetime + KEPT, action="invoke")
-        record_node_event(call.node, "invitation", SiteInvited(note), actor=call.invoker.did)
-    return row, link
+    return link.sign(custody.node_key())
+
+
+@transaction.atomic
+def store_invitation(
+    call: Call, link: InvitationLink, note: str, *, pool: str = "", account: Identity | None = None
+) -> Invitation:
+    """Store the invitation of a link, and let the link's key redeem it."""
+    row = Invitation.objects.create(
+        did=link.holder,
+        note=note,
+        admits_guest=POOL in link.offers and not link.is_shared,
+        account=account,
+        is_shared=link.is_shared,
+        pool=pool,
+        offers=list(link.offers),
+        asks=list(link.asks),
+        created_by=call.invoker,
+        made_with=services.get_api_token_key(call.invoker),
+        expires_at=ns_to_datetime(link.expires_ns),
+        member_until=ns_to_datetime(link.until_ns),
+    )
+    # Lists of tokens and the audit log name the link's key by the purpose of the invitation.
+    services.ensure_peer_identity(
+        link.holder, lambda _: f"invitation for {note}" if note else "an invitation"
+    )
+    # The token outlives the link, so that whoever comes late learns that the invitation has expired.
+    lifetime = row.expires_at - call.now + KEPT
+    services.grant_capabilities(get_site_identity(), link.holder, [ACCEPT], lifetime, action="invoke")
+    return row
 
 
 def withdraw_site_invitation(call: Call, row: Invitation) -> None:
@@ -271,17 +294,23 @@ def parse_site_invitation(text: str) -> InvitationLink:
             "this link invites a machine to become a node of that site, and not a site",
             hint=f"on that machine: {DMS} machines worker --join LINK",
         )
+    _refuse_account_link(link.offers)
     invitations.validate_invitation_paths(link.asks, "Link")
     return link
 
 
-def accept_joining_site(
-    call: Call, record_document: Any, token_document: Any, proof: str
-) -> tuple[Token, Membership | None]:
-    """Accept the site that holds the link; return its token, and its membership in a shared pool.
+def _refuse_account_link(offers: Iterable[str]) -> None:
+    if tuple(offers) == ACCOUNT_LINK_OFFERS:
+        raise Refusal(
+            "bad_invitation",
+            "this link adds a person's computer to an account, and does not invite a site",
+            hint=f"on a computer without a site: {DMS} machines join LINK; "
+            f"to pool two sites, ask for a link from {DMS} machines invite --pool",
+        )
 
-    The same site may ask again.
-    """
+
+def get_caller_invitation(call: Call) -> Invitation:
+    """Return the invitation whose link's key has signed the call. Raise Refusal unless it is valid."""
     row = Invitation.objects.filter(did=call.invoker.did).first()
     if row is None:
         raise Refusal(
@@ -291,6 +320,43 @@ def accept_joining_site(
             hint=f"the link may be that of another site; {DMS} machines invite here creates a new one",
         )
     require_valid_invitation(row)
+    return row
+
+
+def consume_invitation(row: Invitation, did: str) -> bool:
+    """Mark the invitation as used by a site or account, and say whether this is its first use.
+
+    The same DID may repeat its request. Raise Refusal for any other.
+    """
+    # One conditional UPDATE decides: only one of two can join, and none after the invitation is withdrawn.
+    unused = Invitation.objects.filter(pk=row.pk, used_at=None, ended_at=None)
+    is_first_use = bool(unused.update(used_at=timezone.now(), used_by=did))
+    row.refresh_from_db()
+    if not is_first_use:
+        require_valid_invitation(row)
+        if row.used_by != did:
+            raise build_used_refusal(row)
+    return is_first_use
+
+
+def notify_of_invitation_use(row: Invitation, title: str, path: str) -> None:
+    """Notify the operators and the invitation's creator of who has used it."""
+    text = f"{row.created_by} created the link on {row.created_at:%Y-%m-%d}" + (
+        f", with the note: {row.note}" if row.note else "."
+    )
+    notify_operators(Kind.JOINED, key=row.did, title=title, text=text, path=path)
+    notify_person(row.created_by, Kind.JOINED, key=row.did, title=title, text=text, path=path)
+
+
+def accept_joining_site(
+    call: Call, record_document: Any, token_document: Any, proof: str
+) -> tuple[Token, Membership | None]:
+    """Accept the site that holds the link; return its token, and its membership in a shared pool.
+
+    The same site may ask again.
+    """
+    row = get_caller_invitation(call)
+    _refuse_account_link(row.offers)
     record = AddressRecord.parse(record_document, now_ns=time.time_ns())
     own = get_site_identity()
     if record.did == own.did:
@@ -321,14 +387,7 @@ def accept_joining_site(
         token_document, issuer=record.did, subject=own.did, paths=row.asks
     )
     with transaction.atomic():
-        # One conditional UPDATE decides: only one of two sites can join, and none after the invitation is withdrawn.
-        taken = Invitation.objects.filter(
-            Q(used_at=None) | Q(used_by=record.did), pk=row.pk, ended_at=None
-        ).update(used_at=Coalesce("used_at", timezone.now()), used_by=record.did)
-        row.refresh_from_db()
-        if not taken:
-            require_valid_invitation(row)
-            raise _build_used_refusal(row)
+        consume_invitation(row, record.did)
         if row.granted:
             issued_token = Token.parse(row.granted)
         else:
@@ -343,6 +402,7 @@ def accept_joining_site(
         record_node_event(
             call.node, "peer", InvitedSiteJoined(str(peer)), actor=row.created_by.did, peer=peer.did
         )
+        notify_of_invitation_use(row, f"The site {peer} has joined", f"/peers/{peer.pk}/")
         membership = pools.admit_pool_member(peer.did, row.pool) if row.is_shared else None
     return issued_token, membership
 
@@ -405,13 +465,14 @@ def require_valid_invitation(row: Invitation) -> None:
         )
 
 
-def _build_used_refusal(row: Invitation) -> Refusal:
+def build_used_refusal(row: Invitation) -> Refusal:
+    """Return the refusal of a link that somebody else has used."""
     at = f"{row.used_at:%Y-%m-%d %H:%M} UTC" if row.used_at else "before"
     return Refusal(
         "invitation_used",
-        f"the invitation has been used by another site ({at})",
+        f"the invitation has been used by another site or computer ({at})",
         status=409,
-        hint="each link is valid for one site: ask for a new one",
+        hint="each link works once: ask for a new one",
     )
 
 

@@ -1,0 +1,72 @@
+"""Django middleware for the requests that `gate.py` has admitted from a computer at the iroh endpoint."""
+
+from collections.abc import Callable
+from typing import Final
+
+from django.http import HttpRequest, HttpResponse, HttpResponsePermanentRedirect
+from django.middleware.security import SecurityMiddleware
+from django.urls import ResolverMatch
+
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
+from dmsweb.api.permissions import Holds
+from dmsweb.middleware import render_refusal
+
+# The ASGI scope of such a request has the key of the computer's API token under this name.
+TOKEN_KEY: Final = "dms.computer_token_key"  # noqa: S105 - a name, no secret
+# The two steps of a computer's login. The first takes only that computer's links, and the second needs the first.
+LOGIN_VIEWS: Final = frozenset({"login-link", "mfa_authenticate"})
+# The dashboard links to these, and they are the same for everybody.
+PUBLIC_VIEWS: Final = frozenset({"logout", "docs", "schema"})
+
+
+def get_tunnel_token_key(request: HttpRequest) -> str:
+    """Return the key of a computer's API token if the request has come through its endpoint key, or else nothing."""
+    return str(getattr(request, "scope", {}).get(TOKEN_KEY, ""))
+
+
+class TunnelSecurityMiddleware(SecurityMiddleware):
+    """Django's SecurityMiddleware, which here does not redirect a computer to https. QUIC has encrypted its request."""
+
+    def process_request(self, request: HttpRequest) -> HttpResponsePermanentRedirect | None:
+        """Redirect to https if the site requires it, unless the request has come through the endpoint."""
+        return None if get_tunnel_token_key(request) else super().process_request(request)
+
+
+class ComputerViewsMiddleware:
+    """Refuses a computer every view that could act for somebody else than the caller's account."""
+
+    def __init__(self, get_response: Callable[[HttpRequest], HttpResponse]) -> None:
+        self.get_response = get_response
+
+    def __call__(self, request: HttpRequest) -> HttpResponse:
+        return self.get_response(request)
+
+    def process_view(self, request: HttpRequest, *_: object) -> HttpResponse | None:
+        """Return the refusal, or None to call the view."""
+        match = request.resolver_match
+        if not get_tunnel_token_key(request) or (match and _is_open_to_computer(request, match)):
+            return None
+        refusal = Refusal(
+            "not_found",
+            "this page is not available through a computer's connection",
+            status=404,
+            hint=f"to log in, run `{DMS} open` on your computer",
+        )
+        return render_refusal(request, refusal)
+
+
+def _is_open_to_computer(request: HttpRequest, match: ResolverMatch) -> bool:
+    if match.namespace == "admin":
+        return request.user.is_staff and match.url_name != "login"
+    if match.view_name in PUBLIC_VIEWS:
+        return request.user.is_authenticated
+    return match.view_name in LOGIN_VIEWS or requires_account(match)
+
+
+def requires_account(match: ResolverMatch) -> bool:
+    """Say whether a page or a route of the REST API itself refuses callers without a login or an API token."""
+    if match.namespace == "api":
+        return Holds in getattr(getattr(match.func, "cls", None), "permission_classes", ())
+    # `login_required` sets this attribute, for Django's own LoginRequiredMiddleware.
+    return hasattr(match.func, "login_url")
