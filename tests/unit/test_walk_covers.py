@@ -30,7 +30,7 @@ LEFT_OUT = {
         allowance/give allowance/withdraw cap/anchor cap/delegate cap/grant cap/provide/anchor cap/remove cap/renew
         cap/require/anchor cap/revoke cap/revoke/anchor cap/revoke/broadcast cap/waive organisation/join
         organisation/open organisation/remove role/remove role/set team/remove token/revoke user/disable user/enable
-        user/invitation/revoke user/invite user/machine
+        user/invitation/revoke user/invite user/machine computer/invite computer/join computer/revoke me/login
     """,
     "It sets a limit that the gate asks for beside the budget, which the walk changes.": """
         node/deployment/consent/accept node/deployment/consent/own node/deployment/price/limit node/queue/share

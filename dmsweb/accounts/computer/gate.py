@@ -7,7 +7,6 @@ other login works either. `middleware.py` keeps out the views that need neither 
 import re
 from typing import Final
 
-from django.conf import settings
 from django.db import close_old_connections
 
 from capabilities.rules.product import DMS
@@ -15,12 +14,11 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.accounts.computer.middleware import TOKEN_KEY
 from dmsweb.accounts.computer.registrations import record_computer_seen
 from dmsweb.accounts.token.services import find_api_token
-from dmsweb.addresses.rules.headers import FORWARDED, Headers, parse_request_cookies
+from dmsweb.addresses.rules.headers import FORWARDED, Headers
 from dmsweb.api.limits import Application, Receive, Scope, Send, send_asgi_refusal
 from dmsweb.api.problems import convert_to_refusal
 from dmsweb.login_binding import LoginBindingMiddleware
 from dmsweb.request_threads import run_in_request_thread
-from dmsweb.site.middleware import HOST_ONLY
 from node.guests.rules import TUNNEL_HOST
 from node.models import Computer
 
@@ -45,17 +43,11 @@ class ComputerGate:
                 else send({"type": "websocket.close"})
             )
             return
-
-        async def send_plain_cookies(message: Scope) -> None:
-            if "headers" in message:
-                message = {**message, "headers": _strip_tls_from_cookies(message["headers"])}
-            await send(message)
-
         headers = [
             (name, value) for name, value in scope["headers"] if name.replace(b"_", b"-") not in FORWARDED
         ]
-        admitted = {**scope, "headers": _restore_cookie_names(headers), TOKEN_KEY: computer.token_key}
-        await self._application(admitted, receive, send_plain_cookies)
+        admitted = {**scope, "headers": headers, TOKEN_KEY: computer.token_key}
+        await self._application(admitted, receive, send)
 
 
 def build_unknown_computer_refusal() -> Refusal:
@@ -94,26 +86,3 @@ def _require_token_of_account(computer: Computer, authorization: bytes) -> None:
             status=401,
             hint="omit --token and DMS_TOKEN to use the computer's own",
         )
-
-
-def _strip_tls_from_cookies(headers: Headers) -> Headers:
-    """Make the cookies of a site with TLS acceptable to a browser that reaches it over plain HTTP on loopback."""
-    return [
-        (
-            name,
-            value.removeprefix(HOST_ONLY).replace(b"; Secure", b"")
-            if name.lower() == b"set-cookie"
-            else value,
-        )
-        for name, value in headers
-    ]
-
-
-def _restore_cookie_names(headers: Headers) -> Headers:
-    own_names = (settings.SESSION_COOKIE_NAME.encode(), settings.CSRF_COOKIE_NAME.encode())
-    cookies = [
-        HOST_ONLY + cookie if HOST_ONLY + name in own_names else cookie
-        for name, cookie in parse_request_cookies(headers)
-    ]
-    others = [header for header in headers if header[0] != b"cookie"]
-    return [*others, (b"cookie", b"; ".join(cookies))] if cookies else others

@@ -9,7 +9,7 @@ SET_CONNECTION: Final = "/dms/site/connection/set"
 QUESTION: Final = "How may pooled sites connect to this one?"
 ROUTER_NOTE: Final = (
     "With the first two choices, the site may ask your router to forward one UDP port. "
-    "Your dashboard is not exposed."
+    "Your dashboard is not exposed: an invited computer reaches only its own account."
 )
 COMPUTER_QUESTION: Final = "How may this computer connect to sites in other homes?"
 COMPUTER_NOTE: Final = "With the first two choices, it may ask your router to forward one UDP port."

@@ -103,6 +103,7 @@ D: /dms/node/volume/backup /dms/node/volume/backup/choose /dms/node/volume/backu
 D: /dms/node/volume/restore /dms/node/volume/restore/files
 A: /dms/allowance/give /dms/allowance/withdraw /dms/firewall/accept /dms/firewall/set
 V: /dms/firewall/status
+V: /dms/computer/invite /dms/computer/join /dms/computer/list /dms/computer/revoke /dms/me/login
 V: /dms/allowance/list /dms/cap/check /dms/cap/inspect /dms/cap/waive
 V: /dms/notice/list /dms/notice/read /dms/notice/delivery/list /dms/notice/delivery/again /dms/notice/channel/list
 V: /dms/notice/channel/add /dms/notice/channel/set /dms/notice/channel/renew /dms/notice/channel/remove

@@ -74,7 +74,7 @@ def test_weak_passwords_are_refused_with_every_reason(here):
 def test_login_link_works_once_and_expires(here):
     secret = create_login_link(here.person.user).rsplit("/", 1)[1]
     assert secret not in LoginLink.objects.get().digest
-    assert redeem_login_link(secret) == here.person.user
+    assert redeem_login_link(secret).user == here.person.user
     for used in (secret, "unknown"):
         with pytest.raises(Refusal, match="used or has expired"):
             redeem_login_link(used)
@@ -92,7 +92,7 @@ def test_concurrent_uses_of_a_login_link_log_in_only_once(here):
     def click():
         start.wait()
         try:
-            outcomes.append(redeem_login_link(secret).username)
+            outcomes.append(redeem_login_link(secret).user.username)
         except Refusal as refusal:
             outcomes.append(refusal.code)
         finally:

@@ -1,22 +1,18 @@
 """The routes that a web process serves to the streams of the iroh endpoint."""
 
 import json
-from dataclasses import dataclass
 
 import pytest
-from asgiref.sync import async_to_sync
-from asgiref.testing import ApplicationCommunicator
 
-from dmsweb.sockets.tunnels import HANDLE_PATH, serve_endpoint_request
+from dmsweb.sockets.tunnels import HANDLE_PATH, INVOKE_PATH
 from node.peers.rules.delivery import UNKNOWN_ENDPOINT_CODE
 from node.peers.services.hello import HELLO
+from tests.support.computers import is_websocket_accepted, send_through_endpoint
 from tests.support.node.messaging import Sender, create_local_site
-from tests.support.web.socket_client import PATIENCE_S, Socket
-from workers.iroh.control import SENDER_HEADER, UNKNOWN_SENDER, format_known_sender
+from workers.iroh.control import UNKNOWN_SENDER, format_known_sender
 
 pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 KNOWN_SENDER = format_known_sender("ab" * 32)
-INVOKE_PATH = "/api/v1/actor/invoke"
 
 
 @pytest.fixture
@@ -25,32 +21,10 @@ def site():
         yield made
 
 
-@dataclass
-class Response:
-    status: int
-    headers: dict[bytes, bytes]
-    body: bytes
-
-
-@async_to_sync
-async def send_request(senders: list[str], method: str, path: str, body: bytes = b"") -> Response:
-    headers = [(SENDER_HEADER, sender.encode()) for sender in senders]
-    scope = {"type": "http", "method": method, "path": path, "query_string": b"", "headers": headers}
-    connection = ApplicationCommunicator(serve_endpoint_request, scope)
-    await connection.send_input({"type": "http.request", "body": body})
-    start, content = await connection.receive_output(PATIENCE_S), await connection.receive_output(PATIENCE_S)
-    return Response(start["status"], dict(start["headers"]), content["body"])
-
-
-@async_to_sync
-async def is_websocket_accepted(sender: str, path: str) -> bool:
-    return await Socket(serve_endpoint_request, path, [(SENDER_HEADER, sender.encode())]).connect()
-
-
 @pytest.mark.parametrize("sender", [KNOWN_SENDER, UNKNOWN_SENDER])
 @pytest.mark.parametrize("path", ["/", "/login/", "/admin/", "/api/v1/deployments/", "/metrics", "/join/"])
 def test_pages_and_rest_are_not_served(site, sender, path):
-    assert [send_request([sender], method, path).status for method in ("GET", "POST")] == [404, 404]
+    assert [send_through_endpoint([sender], method, path).status for method in ("GET", "POST")] == [404, 404]
 
 
 def test_websockets_of_the_dashboard_are_not_served(site):
@@ -65,20 +39,20 @@ def test_unknown_key_may_say_hello_but_call_nothing_else(site):
     caller = Sender().trusted()
     hello, status = (caller.message(site.handle, path).to_json() for path in (HELLO, "/public/status"))
 
-    assert send_request([UNKNOWN_SENDER], "POST", INVOKE_PATH, hello).status == 200
-    refused = send_request([UNKNOWN_SENDER], "POST", INVOKE_PATH, status)
+    assert send_through_endpoint([UNKNOWN_SENDER], "POST", INVOKE_PATH, hello).status == 200
+    refused = send_through_endpoint([UNKNOWN_SENDER], "POST", INVOKE_PATH, status)
     assert refused.status == 403
     assert json.loads(refused.body)["type"] == f"urn:dms:problem:{UNKNOWN_ENDPOINT_CODE}"
-    assert send_request([KNOWN_SENDER], "POST", INVOKE_PATH, status).status == 200
+    assert send_through_endpoint([KNOWN_SENDER], "POST", INVOKE_PATH, status).status == 200
 
 
 @pytest.mark.parametrize(
     "senders", [[], [UNKNOWN_SENDER, KNOWN_SENDER], [KNOWN_SENDER, KNOWN_SENDER], ["127.0.0.1"]]
 )
 def test_forged_sender_header_counts_as_unknown(site, senders):
-    assert send_request([KNOWN_SENDER], "GET", HANDLE_PATH).status == 200
-    assert send_request(senders, "GET", HANDLE_PATH).status == 404
+    assert send_through_endpoint([KNOWN_SENDER], "GET", HANDLE_PATH).status == 200
+    assert send_through_endpoint(senders, "GET", HANDLE_PATH).status == 404
 
 
 def test_stream_carries_only_one_request(site):
-    assert send_request([KNOWN_SENDER], "GET", HANDLE_PATH).headers[b"connection"] == b"close"
+    assert send_through_endpoint([KNOWN_SENDER], "GET", HANDLE_PATH).get_header(b"connection") == "close"

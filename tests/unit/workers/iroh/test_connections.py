@@ -2,14 +2,16 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
 
 from node.peers.rules.endpoint import ConnectionStatus, EndpointAddress
+from workers.iroh import connections
 from workers.iroh.connections import SILENT_MARGIN_S, ConnectionManager, UnconfirmedRequestError
+from workers.iroh.control import UNKNOWN_SENDER, format_computer_sender
 from workers.iroh.streams import READY
 
 pytestmark = pytest.mark.ci
@@ -99,3 +101,52 @@ async def test_machine_is_silent_until_it_acknowledges_something() -> None:
     assert not manager.list_silent_keys()
     machine.is_open = False
     assert manager.list_silent_keys() == {ADDRESS.key}
+
+
+@dataclass
+class JoiningComputer(OtherMachine):
+    """An incoming connection, on which the test opens streams."""
+
+    streams: asyncio.Queue[SimpleNamespace] = field(default_factory=asyncio.Queue)
+    closed: asyncio.Event = field(default_factory=asyncio.Event)
+    accepted_as_known: asyncio.Event = field(default_factory=asyncio.Event)
+
+    async def accept_stream(self) -> SimpleNamespace:
+        return await self.streams.get()
+
+    def allow_streams(self, count: int) -> None:
+        self.accepted_as_known.set()
+
+    def close(self) -> None:
+        self.closed.set()
+
+
+def test_computer_is_known_on_its_first_connection_until_it_is_revoked(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(connections, "NUMBERS", replace(connections.NUMBERS, iroh_check_s=0.01))
+    monkeypatch.setattr(connections, "REVOKED_GRACE_S", 0)
+    computer, senders, greeted = JoiningComputer(), asyncio.Queue[str](), list[str]()
+    handshakes = asyncio.Queue[SimpleNamespace]()
+    handshakes.put_nowait(SimpleNamespace(complete=AsyncMock(return_value=computer)))
+    endpoint = SimpleNamespace(accept=handshakes.get, connect=AsyncMock())
+
+    async def open_stream() -> str:
+        computer.streams.put_nowait(await computer.open_stream())
+        return await senders.get()
+
+    async def join_and_revoke() -> None:
+        loop = asyncio.get_running_loop()
+        manager = ConnectionManager(endpoint, loop, lambda _, sender: senders.put(sender), greeted.append)
+        accepting = loop.create_task(manager.accept_connections())
+        assert await open_stream() == UNKNOWN_SENDER
+        manager.set_computer_keys([computer.key])
+        assert await open_stream() == format_computer_sender(computer.key)
+        await computer.accepted_as_known.wait()
+        assert (manager.read_statuses(), greeted, endpoint.connect.called) == ({}, [], False)
+        manager.set_computer_keys([])
+        assert await open_stream() == UNKNOWN_SENDER
+        await computer.closed.wait()
+        accepting.cancel()
+
+    asyncio.run(asyncio.wait_for(join_and_revoke(), PATIENCE_S))
