@@ -42,13 +42,14 @@ class Response:
 async def send_through_endpoint(
     senders: list[str], method: str, path: str, body: bytes = b"", headers: Headers | None = None
 ) -> Response:
+    path, _, query = path.partition("?")
     scope = {
         "type": "http",
         "scheme": "http",
         "method": method,
         "path": path,
         "raw_path": path.encode(),
-        "query_string": b"",
+        "query_string": query.encode(),
         "headers": [
             *((SENDER_HEADER, sender.encode()) for sender in senders),
             (b"content-length", b"%d" % len(body)),

@@ -37,11 +37,10 @@ class ComputerGate:
             computer = await run_in_request_thread(_admit_computer, scope["client"][0], scope["headers"])
         except Exception as error:  # noqa: BLE001 - as in a REST view, every error becomes a problem document
             refusal = convert_to_refusal(error)
-            await (
-                send_asgi_refusal(send, refusal)
-                if scope["type"] == "http"
-                else send({"type": "websocket.close"})
-            )
+            if scope["type"] == "http":
+                await send_asgi_refusal(send, refusal)
+            else:
+                await send({"type": "websocket.close"})
             return
         headers = [
             (name, value) for name, value in scope["headers"] if name.replace(b"_", b"-") not in FORWARDED

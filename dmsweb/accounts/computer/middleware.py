@@ -16,8 +16,18 @@ from dmsweb.middleware import render_refusal
 TOKEN_KEY: Final = "dms.computer_token_key"  # noqa: S105 - a name, no secret
 # The two steps of a computer's login. The first takes only that computer's links, and the second needs the first.
 LOGIN_VIEWS: Final = frozenset({"login-link", "mfa_authenticate"})
-# The dashboard links to these, and they are the same for everybody.
-PUBLIC_VIEWS: Final = frozenset({"logout", "docs", "schema"})
+# These views of libraries lack `login_required`, but show or change nothing of another account.
+LIBRARY_VIEWS: Final = frozenset(
+    [
+        "logout",
+        "docs",
+        "schema",
+        "mfa_activate_totp",
+        "mfa_generate_recovery_codes",
+        "mfa_edit_webauthn",
+        "mfa_remove_webauthn",
+    ]
+)
 
 
 def get_tunnel_token_key(request: HttpRequest) -> str:
@@ -59,7 +69,7 @@ class ComputerViewsMiddleware:
 def _is_open_to_computer(request: HttpRequest, match: ResolverMatch) -> bool:
     if match.namespace == "admin":
         return request.user.is_staff and match.url_name != "login"
-    if match.view_name in PUBLIC_VIEWS:
+    if match.view_name in LIBRARY_VIEWS:
         return request.user.is_authenticated
     return match.view_name in LOGIN_VIEWS or requires_account(match)
 

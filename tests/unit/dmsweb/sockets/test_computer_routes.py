@@ -12,7 +12,12 @@ from allauth.usersessions.models import UserSession
 from django.test import Client, RequestFactory
 from django.urls import ResolverMatch, URLResolver, get_resolver
 
-from dmsweb.accounts.computer.middleware import TOKEN_KEY, TunnelSecurityMiddleware, requires_account
+from dmsweb.accounts.computer.middleware import (
+    LIBRARY_VIEWS,
+    TOKEN_KEY,
+    TunnelSecurityMiddleware,
+    requires_account,
+)
 from dmsweb.accounts.services import create_login_link, set_user_active
 from dmsweb.accounts.token.services import create_api_token, list_valid_api_tokens
 from dmsweb.sockets.tunnels import INVOKE_PATH
@@ -180,10 +185,14 @@ def test_rule_for_computers_agrees_with_the_access_matrix():
         key
         for key, match in iter_routes(get_resolver().url_patterns)
         if (callers := ROUTES.get(key, ROUTES.get(f"POST:{key}"))) is not None
+        and match.view_name not in LIBRARY_VIEWS
         and requires_account(match) != (callers not in (EVERYBODY, NO_BAD_TOKEN, NOBODY))
     }
-    # The first takes API tokens, but is no part of REST. The others are steps of a login.
-    assert differing == {"metrics", "account/2fa/authenticate/", "account/2fa/webauthn/login/"}
+    # The first takes API tokens, but is no part of REST. The others are steps of a login, or need a passkey.
+    assert differing == {
+        "metrics",
+        *(f"account/2fa/{step}/" for step in ("authenticate", "webauthn/login", "webauthn/add")),
+    }
 
 
 def test_admin_panel_does_not_exist_for_other_people(agent):
@@ -243,7 +252,7 @@ def test_login_cannot_create_further_logins(agent):
 def test_revoking_ends_the_login_and_the_tokens_that_it_has_created(site, agent):
     Client().post(create_login_link(site.person.user))
     agent.log_in()
-    assert agent.submit("/account/tokens/", name="from the dashboard").status == 200
+    assert agent.submit("/account/tokens/", name="from the dashboard").status == 303
     assert (UserSession.objects.count(), list_valid_api_tokens(site.person.user).count()) == (2, 2)
 
     invoke(site.root, "/dms/computer/revoke", ID=agent.laptop.row.pk)
@@ -254,7 +263,8 @@ def test_revoking_ends_the_login_and_the_tokens_that_it_has_created(site, agent)
 
 def test_page_of_tokens_creates_a_link_for_a_further_computer(site, agent):
     agent.log_in()
-    page = agent.submit("/account/tokens/", computer="1").body.decode()
+    shown_at = agent.submit("/account/tokens/", computer="1").get_header(b"location")
+    page = agent.send("GET", shown_at).body.decode()
     link = InvitationLink.parse(re.search(r'id="invitation-link"[^>]*>([^<]+)', page)[1])
     assert Laptop().join(site, link)["Account"] == "person"
 
