@@ -4,7 +4,9 @@ from typing import Final
 
 # The key in an invitation link invokes this behavior to register a computer.
 JOIN: Final = "/dms/computer/join"
-# A link that offers only this is for a computer of an account, and not for a site.
+# A person invokes this one to add a computer to their own account.
+INVITE_COMPUTER: Final = "/dms/computer/invite"
+# A link that offers only JOIN is for a computer of an account, and not for a site.
 ACCOUNT_LINK_OFFERS: Final = (JOIN,)
 # The Host header of all requests that a computer sends through the endpoint. The name never resolves.
 TUNNEL_HOST: Final = "site.dms.invalid"
@@ -35,6 +37,7 @@ FETCH_CAPABILITIES: Final = (
 )
 # A guest has these in addition while the agreement is in force.
 WORK_CAPABILITIES: Final = (
+    INVITE_COMPUTER,
     "/dms/node/allocation/exec",
     "/dms/node/allocation/exec/connect",
     "/dms/node/allocation/exec/secret",

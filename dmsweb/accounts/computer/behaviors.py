@@ -12,7 +12,7 @@ from dmsweb.accounts.computer.joining import join_computer
 from dmsweb.accounts.computer.registrations import unseal_computer_token
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
-from node.guests.rules import JOIN
+from node.guests.rules import INVITE_COMPUTER, JOIN
 from node.models import GuestAgreement
 from node.peers.services.invitations import ACCEPT
 
@@ -110,7 +110,7 @@ class ComputerLoginResponse(Message):
 
 
 @behavior(
-    "/dms/computer/invite",
+    INVITE_COMPUTER,
     request=ComputerInviteRequest,
     response=ComputerInviteResponse,
     changes=True,
@@ -151,7 +151,7 @@ def computer_join(call: Call, request: ComputerJoinRequest) -> ComputerJoinRespo
         account=str(computer.identity),
         token=unseal_computer_token(computer),
         is_guest=computer.identity.is_guest_account,
-        until=(agreement.ended_at or agreement.expires_at).isoformat() if agreement else None,
+        until=agreement.ends_at.isoformat() if agreement else None,
     )
 
 

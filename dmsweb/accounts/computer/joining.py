@@ -24,6 +24,7 @@ from node.peers.services.invitations import (
     get_caller_invitation,
     notify_of_invitation_use,
 )
+from node.peers.services.peers import refresh_peer_pages
 from node.statements import ComputerJoined
 
 ASK_FOR_POOL_LINK = f"ask for a new link from `{DMS} machines invite --pool`"
@@ -129,4 +130,5 @@ def _create_account(link: Invitation, user_name: str) -> Identity:
 def _announce_computer(call: Call, link: Invitation, computer: Computer) -> None:
     joined = ComputerJoined(str(computer.identity), computer.name)
     record_node_event(call.node, "invitation", joined, actor=link.created_by.did)
+    refresh_peer_pages()
     notify_of_invitation_use(link, str(joined), "/lending/" if link.admits_guest else "")

@@ -10,7 +10,7 @@ from django.urls import ResolverMatch
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.api.permissions import Holds
-from dmsweb.middleware import render_refusal
+from dmsweb.middleware import build_refusal_response
 
 # The ASGI scope of such a request has the key of the computer's API token under this name.
 TOKEN_KEY: Final = "dms.computer_token_key"  # noqa: S105 - a name, no secret
@@ -18,15 +18,10 @@ TOKEN_KEY: Final = "dms.computer_token_key"  # noqa: S105 - a name, no secret
 LOGIN_VIEWS: Final = frozenset({"login-link", "mfa_authenticate"})
 # These views of libraries lack `login_required`, but show or change nothing of another account.
 LIBRARY_VIEWS: Final = frozenset(
-    [
-        "logout",
-        "docs",
-        "schema",
-        "mfa_activate_totp",
-        "mfa_generate_recovery_codes",
-        "mfa_edit_webauthn",
-        "mfa_remove_webauthn",
-    ]
+    {
+        *("logout", "docs", "schema"),
+        *("mfa_activate_totp", "mfa_generate_recovery_codes", "mfa_edit_webauthn", "mfa_remove_webauthn"),
+    }
 )
 
 
@@ -63,7 +58,7 @@ class ComputerViewsMiddleware:
             status=404,
             hint=f"to log in, run `{DMS} open` on your computer",
         )
-        return render_refusal(request, refusal)
+        return build_refusal_response(request, refusal)
 
 
 def _is_open_to_computer(request: HttpRequest, match: ResolverMatch) -> bool:

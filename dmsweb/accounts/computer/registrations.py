@@ -18,6 +18,7 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.accounts.models import ApiToken, LoginLink
 from node.models import Computer
 from node.peers.services.endpoint import reload_endpoint
+from node.peers.services.peers import refresh_peer_pages
 
 SEEN_PRECISION: Final = timedelta(minutes=1)
 TOKEN_PURPOSE: Final = b"dms:computer-token:1"
@@ -80,4 +81,5 @@ def remove_computers(token_keys: Collection[str]) -> list[str]:
     for computer in computers:
         computer.delete()
     reload_endpoint()
+    refresh_peer_pages()
     return [f"the computer {computer}" for computer in computers]

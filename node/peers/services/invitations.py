@@ -32,7 +32,7 @@ from capabilities.token.rules.tokens import Token, TokenList, covered, verify_to
 from node.actors.actor import get_local_actor
 from node.actors.registry import Call
 from node.gossip.messages import GOSSIP_TASK
-from node.guests.rules import ACCOUNT_LINK_OFFERS
+from node.guests.rules import ACCOUNT_LINK_OFFERS, INVITE_COMPUTER
 from node.machines.services.hardware import record_node_event
 from node.models import Invitation, Peer
 from node.notices.rules import Kind
@@ -456,7 +456,7 @@ def require_valid_invitation(row: Invitation) -> None:
     gives = (
         services.is_root(giver)
         if row.offers == [invitations.WORKER_REDEEM_CAPABILITY]
-        else not _list_missing_capabilities(giver, row.offers)
+        else not _list_missing_capabilities(giver, [INVITE_COMPUTER] if row.account_id else row.offers)
     )
     if giver.is_disabled or not gives:
         text = "the person who made the invitation may no longer grant what it offers"

@@ -6,14 +6,14 @@ import pytest
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.models import Token
 from capabilities.rules.refusal import Refusal
-from capabilities.services import authorize, revoke_issued_tokens
+from capabilities.services import authorize
 from dmsweb.accounts.invitation.services import accept_person_invitation
 from dmsweb.accounts.models import ApiToken, User
 from dmsweb.accounts.roles import get_role_name
 from dmsweb.accounts.services import create_user, set_user_active
 from dmsweb.accounts.token.services import create_api_token, revoke_api_token
+from node.guests.agreements import end_guest_agreement
 from node.guests.names import derive_account_name, derive_computer_name
 from node.models import Computer, GuestAgreement, Invitation, NodeEvent, Notice, Peer
 from node.outside import OUTSIDE
@@ -49,10 +49,11 @@ def parse_link(response, field="Link"):
     return InvitationLink.parse(response[field])
 
 
-def end_agreement(laptop, **changes):
-    GuestAgreement.objects.update(**changes)
-    tokens = Token.objects.filter(subject=laptop.row.identity.did)
-    revoke_issued_tokens([token for token in tokens if "/dms/node/deployment" in token.capabilities])
+def end_agreement(laptop, *, by):
+    """End it by hand, or with None by its expiry."""
+    if by is None:
+        GuestAgreement.objects.update(expires_at=timezone.now())
+    end_guest_agreement(GuestAgreement.objects.get(), timezone.now(), by=by)
     assert not authorize(laptop.row.identity, RUN).allowed
 
 
@@ -148,10 +149,10 @@ def test_computer_name_has_no_control_characters():
     assert [derive_computer_name(text) for text in ("Air\x1b[2J\n.local", "")] == ["Air-2J", "computer"]
 
 
-@pytest.mark.parametrize("field", ["ended_at", "expires_at"])
-def test_new_pool_link_renews_the_agreement_and_keeps_the_token(site, guest, field):
+@pytest.mark.parametrize("has_expired", [False, True])
+def test_new_pool_link_renews_the_agreement_and_keeps_the_token(site, guest, has_expired):
     token = guest.token
-    end_agreement(guest, **{field: timezone.now()})
+    end_agreement(guest, by=None if has_expired else site.root)
 
     joined = guest.join(site, create_pool_link(site, Note="another name"))
 
@@ -161,10 +162,10 @@ def test_new_pool_link_renews_the_agreement_and_keeps_the_token(site, guest, fie
 
 
 def test_link_from_before_the_end_renews_nothing(site, guest):
-    link = create_pool_link(site)
-    end_agreement(guest, ended_at=timezone.now())
+    link, own_link = create_pool_link(site), parse_link(guest.invoke(INVITE))
+    end_agreement(guest, by=site.root)
     assert get_problem_code(guest.join(site, link)) == "invitation_ended"
-    Laptop().join(site, parse_link(guest.invoke(INVITE)))
+    assert get_problem_code(Laptop().join(site, own_link)) == "invitation_ended"
     assert not authorize(guest.row.identity, RUN).allowed
 
 

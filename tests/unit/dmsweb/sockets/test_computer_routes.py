@@ -281,3 +281,13 @@ def test_request_records_when_the_computer_was_seen(agent):
     agent.find_caller()
     assert first_seen is not None
     assert agent.laptop.row.last_seen_at == first_seen
+
+
+def test_guest_opens_the_dashboard_but_sets_no_password(site):
+    agent = Agent(Laptop())
+    agent.laptop.join(site, create_pool_link(site))
+    agent.log_in()
+    assert [agent.send("GET", path).status for path in ("/deployments/", "/account/password/set/")] == [
+        200,
+        403,
+    ]
