@@ -15,7 +15,9 @@ from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.client import answers
 from dmsweb.client.comparison import Comparison, Goal, fetch_comparison
 from dmsweb.client.job_code import format_code_difference
+from dmsweb.client.session import get_site_field
 from node.pages.rules.formats import format_time_span
+lazy from dmsweb.client.sites.merged_comparison import fetch_merged_comparison
 
 CELL_MAX_CHARS = 32
 # A header, and a cell for each run.
@@ -68,7 +70,8 @@ def compare(
         difference = session.get("/code/difference/", run=runs)
         session.show(difference, format_code_difference(difference) or "both have run the same code")
         return
-    comparison = fetch_comparison(session, runs, sort=sort, goal=goal)
+    fetch = fetch_merged_comparison if session.has_several_sites else fetch_comparison
+    comparison = fetch(session, runs, sort=sort, goal=goal)
     if as_csv:
         session.output.print_line(comparison.to_csv().replace("\r\n", "\n").removesuffix("\n"))
     else:
@@ -107,6 +110,7 @@ def _iter_columns(comparison: answers.Comparison) -> Iterator[Column]:
     runs = comparison["runs"]
     yield ["id", *(run["id"][:8] for run in runs)]
     yield ["name", *(run["name"] for run in runs)]
+    yield ["site", *map(get_site_field, runs)]
     for name in comparison["parameters"]:
         yield [name, *(run["parameters"].get(name, "") for run in runs)]
     for metric in comparison["metrics"]:
@@ -127,7 +131,11 @@ def _iter_columns(comparison: answers.Comparison) -> Iterator[Column]:
 def _list_diff_hints(comparison: answers.Comparison) -> list[str]:
     """Return the command for the difference between the best run with older code and the newest run."""
     newest = comparison.get("newest_code_run")
+    sites = {run["id"]: get_site_field(run) for run in comparison["runs"]}
     older = [run["id"] for run in comparison["runs"] if run.get("has_older_code") and run["id"] != newest]
+    older = [
+        key for key in older if sites[key] == sites.get(newest, "")
+    ]  # a site knows only its own runs' code
     return [f"the difference: {DMS} compare --diff {key[:8]} {newest[:8]}" for key in older[:1]]
 
 

@@ -5,8 +5,8 @@ import threading
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
+from typing import Self
 
-from dmsweb.client.saved_login import apply_saved_login
 from dmsweb.client.session import ByteCounter, Reporter, SiteSession
 from dmsweb.client.transport import Transport
 from dmsweb.home import Home
@@ -81,19 +81,38 @@ class _CallbackCounter:
 
 
 class ApiSession(SiteSession):
-    """The site at `url`, else that of the saved login, else the one that runs in `home`."""
+    """The site at `url`, else those of the saved logins, else the one that runs in `home`."""
 
     def __init__(self, home: Home, url: str, token: str, output: Reporter, outage_timeout_s: float) -> None:
         self.output = output
         self.home = home
         self.outage_timeout_s = outage_timeout_s
-        url, token = apply_saved_login(home, url, token)
-        self._transport = Transport.connect(home, url, token)
+        self.url, self.token = url, token
+        self.offline_sites = {}
+        self.apply_saved_logins()
+        # By address. The copies of this session share them.
+        self._transports: dict[str, Transport] = {}
+        if not self.has_several_sites:
+            self._transports[self.url] = Transport.connect(home, self.url, self.token)
 
     @property
     def client(self) -> Transport:
         """The connection to the site."""
-        return self._transport
+        if self.url not in self._transports:
+            self.require_one_site()
+            self._transports.setdefault(self.url, Transport.connect(self.home, self.url, self.token))
+        return self._transports[self.url]
+
+    def copy_for_selection(self) -> Self:
+        """Return the session for one call of the API. It also asks the sites that were off at the last one."""
+        session = super().copy_for_selection()
+        session.offline_sites = {}
+        return session
+
+    def close(self) -> None:
+        """Close the idle connections to all sites."""
+        for transport in list(self._transports.values()):
+            transport.close()
 
     def _invoke(self, path: str, payload: Mapping[str, object], timeout_s: float | None) -> object:
         response = self.client.call(path, payload, timeout_s=timeout_s)

@@ -2,6 +2,7 @@
 
 import builtins
 import dataclasses
+import heapq
 import os
 import warnings
 from collections.abc import Callable, Iterable, Mapping
@@ -36,6 +37,8 @@ from dmsweb.client.uploads.uploads import Uploads
 from dmsweb.client.volumes.sync import SyncEndpoints, SyncResult, sync_volume
 from dmsweb.home import Home
 from node.profile.rules.money import ABOVE_LIMIT
+lazy from dmsweb.client.sites.choice import choose_site_for_files, choose_site_for_task
+lazy from dmsweb.client.sites.merged_comparison import fetch_merged_comparison
 
 
 class RunOptions(TypedDict, total=False):
@@ -85,6 +88,9 @@ class Client:
     defaults to DMS_TOKEN, and `home`, the folder with the login, to DMS_HOME. `on_message` gets the steps and warnings
     that the command line prints, and `on_progress` the progress of transfers. A wait gives up when the site has been
     away for `outage_timeout` seconds. With `math.inf`, it outlasts a site that is off for the night.
+
+    With several joined sites, each call chooses among them as the command does, and a job stays with its site.
+    `url` may be the name of one.
     """
 
     @add_hints_to_refusals()
@@ -107,7 +113,7 @@ class Client:
         )
 
     def __repr__(self) -> str:
-        return f"<Client {self.url}>"
+        return f"<Client {self._session.url or self.url}>"
 
     def __enter__(self) -> Self:
         return self
@@ -122,7 +128,7 @@ class Client:
 
     def close(self) -> None:
         """Close the idle connections. Jobs go on."""
-        self._session.client.close()
+        self._session.close()
 
     @overload
     def run(self, image: StrPath | None, command: Command = (), **options: Unpack[RunOptions]) -> Job: ...
@@ -279,11 +285,15 @@ class Client:
         )
         if script:
             inputs = dataclasses.replace(inputs, mappings=script.map_results(result_paths, task))
-        submitter = Submitter(self._session, _refuse_price, price_accepted=accept_price)
+        session = self._session.copy_for_selection()
+        submitter = Submitter(session, _refuse_price, price_accepted=accept_price)
         rerun = Rerun(resume, has_predecessors=bool(options.after), array_fields=array_fields)
         try:
+            if session.has_several_sites:
+                options = choose_site_for_task(session, task, inputs, options, rerun)
+            options = dataclasses.replace(options, on=session.select_named_site(options.on))
             prepared = prepare_task(
-                self._session, task, inputs, disk=disk, submitter=submitter, options=options, rerun=rerun
+                session, task, inputs, disk=disk, submitter=submitter, options=options, rerun=rerun
             )
         except ShorthandError as error:
             raise InvalidArgument(str(error).removeprefix("--")) from None
@@ -291,13 +301,13 @@ class Client:
         work: Job | JobArray
         with prepared.lock:
             if array_fields is not None:
-                work = JobArray(self._session, submitter.submit_array(request, array_fields))
+                work = JobArray(session, submitter.submit_array(request, array_fields))
             elif previous := prepared.previous:
                 previous.continue_with(submitter, request)
-                work = Job(self._session, previous.id, past_attempts=previous.attempts)
+                work = Job(session, previous.id, past_attempts=previous.attempts)
             else:
                 work = self._submit_job(submitter, request)
-            prepared.finish_submission(self._session, work.id)
+            prepared.finish_submission(session, work.id)
         return work
 
     @add_hints_to_refusals()
@@ -338,7 +348,7 @@ class Client:
             max_runtime_s=arguments.parse_seconds("max_runtime", max_runtime),
             team=team,
         )
-        session = self._session
+        session = self._session.copy_for_selection()
         project = ComposeFiles.find(
             list_texts("files", files),
             list_texts("profiles", profiles),
@@ -347,6 +357,9 @@ class Client:
         )
         if project is None:
             raise InvalidArgument(f"{Path.cwd()} has no compose file; pass the path of a file")
+        if session.has_several_sites:
+            options = choose_site_for_files(session, project, options)
+        options = dataclasses.replace(options, on=session.select_named_site(options.on))
         uploads = Uploads(site=session, include=list_texts("include", include))
         file, loaded = read_project_files(session, project, uploads)
         if isinstance(loaded, bytes) and (profiles or env_files):
@@ -367,20 +380,22 @@ class Client:
             # Those with a line were reported with the file. Tight rights matter only after a failure.
             if not warning["line"] and warning["path"] != RIGHTS_PATH:
                 self._session.output.log(f"warning: {warning['message']}")
-        return Job(self._session, accepted["EnsembleID"])
+        return Job(submitter.session, accepted["EnsembleID"])
 
     @add_hints_to_refusals()
     def get(self, name: str) -> Job:
         """Return the job with this name, `owner/name`, id or beginning of an id."""
         if not name.rpartition("/")[2].strip("."):
             raise InvalidArgument(f"{name!r} is not the name or the id of a job")
-        document = self._session.deployment(name)
-        return Job(self._session, document["id"], document, found_by=name)
+        session = self._session.copy_for_selection()
+        document = session.deployment(name)
+        return Job(session, document["id"], document, found_by=name)
 
     @add_hints_to_refusals()
     def get_array(self, name: str) -> JobArray:
         """Return the array with this name or id."""
-        return JobArray(self._session, fetch_array_info(self._session, name, Limit=0)["Array"], found_by=name)
+        session = self._session.copy_for_selection()
+        return JobArray(session, fetch_array_info(session, name, Limit=0)["Array"], found_by=name)
 
     @add_hints_to_refusals()
     def list(self, *, include_ended: bool = False, search: str = "") -> builtins.list[Job]:
@@ -388,7 +403,11 @@ class Client:
         filters: dict[str, Any] = {"search": search} if search else {}
         if not include_ended:
             filters["status__in"] = ",".join(sorted(UNFINISHED))
-        return [Job(self._session, row["id"], row) for row in self._session.pages("/deployments/", **filters)]
+        lists = self._session.copy_for_selection().collect_from_sites(
+            lambda site: [(row, Job(site, row["id"], row)) for row in site.pages("/deployments/", **filters)]
+        )
+        merged = heapq.merge(*lists.values(), key=lambda pair: pair[0]["created_at"], reverse=True)
+        return [job for _, job in merged]
 
     @add_hints_to_refusals()
     def compare(
@@ -404,7 +423,9 @@ class Client:
         They are sorted by the metric `sort`, whose `goal` follows from a usual name. Omissions cause warnings.
         """
         keys = [run if isinstance(run, str) else run.id for run in runs]
-        comparison = fetch_comparison(self._session, keys, folder=folder, sort=sort, goal=goal, curves=curves)
+        session = self._session.copy_for_selection()
+        fetch = fetch_merged_comparison if session.has_several_sites else fetch_comparison
+        comparison = fetch(session, keys, folder=folder, sort=sort, goal=goal, curves=curves)
         for note in comparison.document["notes"]:
             warnings.warn(note, stacklevel=3)
         return comparison
@@ -412,7 +433,7 @@ class Client:
     @add_hints_to_refusals()
     def machines(self) -> builtins.list[Machine]:
         """Return your own machines and the lent ones. `on=` takes their names."""
-        return fetch_machines(self._session)
+        return fetch_machines(self._session.copy_for_selection())
 
     @add_hints_to_refusals()
     def sync_to_volume(
@@ -490,7 +511,9 @@ class Client:
             raise InvalidArgument(
                 f"{behavior!r} is not the path of a behavior, such as '/dms/node/volume/list'"
             )
-        response: dict[str, Any] = self._session.call(behavior, request, timeout_s=timeout)
+        response: dict[str, Any] = self._session.copy_for_selection().call(
+            behavior, request, timeout_s=timeout
+        )
         return response
 
 

@@ -1,10 +1,14 @@
 """The machines of the pool, as the Python API returns them."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import Final, cast
 
 from dmsweb.client import answers
-from dmsweb.client.session import SiteSession
+from dmsweb.client.session import SiteSession, add_site_field, get_site_field
 from node.pages.rules.states import get_state_label
+
+LARGEST_MACHINE_FIELDS: Final = ("CenticoresMost", "MemoryMostBytes")
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,16 +41,33 @@ class Machine:
 
 def fetch_machines(session: SiteSession) -> list[Machine]:
     """Return the machines of the site, and those that others lend to it."""
-    sites = session.call("/dms/node/deployment/plan/machines")["Sites"]
-    return [_parse_machine(site, machine) for site in sites for machine in site["Machines"]]
+    return [
+        _parse_machine(site, machine) for site in fetch_pool(session)["Sites"] for machine in site["Machines"]
+    ]
+
+
+def fetch_pool(session: SiteSession, filters: Mapping[str, object] | None = None) -> answers.PoolResponse:
+    """Return the site's pool, or the pools of all joined sites as one."""
+    pools = session.collect_from_sites(lambda site: site.call("/dms/node/deployment/plan/machines", filters))
+    if not session.has_several_sites:
+        return pools[""]
+    totals: dict[str, int] = {}
+    for name, pool in pools.items():
+        for field, amount in cast("dict[str, int]", pool["Totals"]).items():
+            so_far = totals.get(field, 0)
+            totals[field] = max(so_far, amount) if field in LARGEST_MACHINE_FIELDS else so_far + amount
+        for site in pool["Sites"]:
+            add_site_field(site, name)
+    sites = [site for pool in pools.values() for site in pool["Sites"]]
+    return {"Sites": sites, "Totals": cast("answers.PoolTotals", totals), "OwnOnly": ""}
 
 
 def _parse_machine(site: answers.PoolSite, machine: answers.PoolMachine) -> Machine:
     centicores = machine.get("CenticoresFree")
     return Machine(
         name=machine["Name"],
-        site=site["Name"],
-        lent=bool(site["DID"]),
+        site=get_site_field(site) or site["Name"],
+        lent=bool(site["DID"] or get_site_field(site)),
         state=get_state_label(machine["State"] if site["Current"] else "not answering"),
         reason=machine["Why"] or site["Why"],
         free_cores=None if centicores is None else centicores / 100,

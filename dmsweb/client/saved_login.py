@@ -8,6 +8,7 @@ from dataclasses import asdict, dataclass, fields
 from pathlib import Path
 
 from capabilities.rules.atomic_files import PRIVATE, write_atomically
+from capabilities.rules.refusal import Refusal
 from dmsweb.home import Home
 lazy from capabilities.rules.certificate_pins import split_pinned_link
 
@@ -83,7 +84,13 @@ def list_default_sites(home: Home) -> list[SavedLogin]:
     return [] if home.has_site else list_joined_sites(home)
 
 
-def apply_saved_login(home: Home, url: str, token: str) -> tuple[str, str]:
-    """Return the address and the token to use: those of the first default site, unless another site is named."""
-    saved = find_login(home, url) if url else next(iter(list_default_sites(home)), None)
-    return (saved.url, token or saved.token) if saved else (url, token)
+def list_logins(home: Home, url: str) -> list[SavedLogin]:
+    """Return the logins that `--url` means: an address, a joined site's name, or nothing. Raise Refusal."""
+    if not url:
+        return list_default_sites(home)
+    if "://" in url or not (joined := list_joined_sites(home)):
+        return [login] if (login := find_login(home, url)) else []
+    if named := [site for site in joined if site.name == url]:
+        return named
+    hint = f"give an address such as https://HOST, or one of: {', '.join(site.name for site in joined)}"
+    raise Refusal("bad_url", f"no joined site is called {url!r}", hint=hint)

@@ -5,15 +5,18 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
+from copy import copy
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol, Self, cast
 from urllib.parse import quote
 
 from capabilities.rules.refusal import Refusal
 from deployments.addresses.rules import WAKING
 from deployments.logs.rules.frames import Frame
 from dmsweb.client import answers
-from dmsweb.client.saved_login import SavedLogin, list_joined_sites
+from dmsweb.client.saved_login import SavedLogin, list_joined_sites, list_logins
+lazy from dmsweb.client.sites.lookup import select_site_for_request, select_site_of_work
+lazy from dmsweb.client.sites.survey import collect_results
 
 if TYPE_CHECKING:
     from dmsweb.client.transport import Transport
@@ -21,6 +24,8 @@ if TYPE_CHECKING:
 
 
 NAMED_MAX: Final = 6
+# With several joined sites, the items of a list have the name of theirs in this field.
+SITE_FIELD: Final = "joined_site"
 
 
 class ByteCounter(Protocol):
@@ -49,10 +54,21 @@ class Reporter(Protocol):
 
 
 class SiteSession(ABC):
-    """A site, and the `output` to which work on it reports."""
+    """A site, and the `output` to which work on it reports.
+
+    On a computer that has joined several, `sites` has all of them until one is selected. The first request that names
+    a deployment, an array or a schedule does that, and any other request is refused. See `dmsweb.client.sites`.
+    """
 
     output: Reporter
     home: Home
+    url: str
+    token: str
+    sites: Sequence[SavedLogin] = ()
+    # The sites that have failed to respond, by name. One command waits for each only once.
+    offline_sites: dict[str, Refusal]
+    # The command changes nothing, so a name may mean the work of one site while another is off.
+    reads_only = False
     outage_timeout_s = math.inf
     # A person reads the `output`, so what it has said need not be repeated.
     has_reader = False
@@ -66,6 +82,51 @@ class SiteSession(ABC):
     def _invoke(self, path: str, payload: Mapping[str, object], timeout_s: float | None) -> object:
         """Invoke a behavior, and handle its warnings about affected work."""
 
+    @property
+    def has_several_sites(self) -> bool:
+        """Whether a site is still to be selected."""
+        return len(self.sites) > 1
+
+    def apply_saved_logins(self) -> None:
+        """Use the saved login of `url`, or without one the default sites."""
+        self.sites = list_logins(self.home, self.url)
+        if self.has_several_sites:
+            # An empty address would mean this machine's site. A given token cannot be meant for all of them.
+            self.url, self.token = ", ".join(site.url for site in self.sites), ""
+        elif self.sites:
+            self.url, self.token = self.sites[0].url, self.token or self.sites[0].token
+
+    def select_site(self, site: SavedLogin) -> None:
+        """Send all further requests to one of the `sites`."""
+        self.sites, self.url, self.token = [site], site.url, site.token
+
+    def select_named_site(self, on: str) -> str:
+        """Select the joined site that `--on` names, and return an empty text. Return a machine's name unchanged."""
+        site = next((site for site in self.sites if on and site.name == on), None)
+        if site and self.has_several_sites:
+            self.select_site(site)
+        return "" if site else on
+
+    def require_one_site(self) -> None:
+        """Raise Refusal if a site is still to be selected."""
+        if self.has_several_sites:
+            detail = f"this needs one of the joined sites: {', '.join(site.name for site in self.sites)}"
+            raise Refusal("several_sites", detail, hint="name it with --url NAME, or set DMS_URL")
+
+    def copy_for_selection(self) -> Self:
+        """Return a session in which a site can be selected, while this one keeps all."""
+        return copy(self) if self.has_several_sites else self
+
+    def copy_for_site(self, site: SavedLogin) -> Self:
+        """Return the session of one of the `sites`."""
+        session = copy(self)
+        session.select_site(site)
+        return session
+
+    def collect_from_sites[Result](self, ask: Callable[[SiteSession], Result]) -> dict[str, Result]:
+        """Return the result of each site that responds, and report the others. A single site has an empty name."""
+        return collect_results(self, ask) if self.has_several_sites else {"": ask(self)}
+
     def prepare_retry(self, outage_s: float) -> bool:
         """Return whether a wait goes on after the site has been away for so long, and get ready for the next try."""
         self.client.reconnect()
@@ -76,6 +137,8 @@ class SiteSession(ABC):
         self, path: str, payload: Mapping[str, object] | None = None, *, timeout_s: float | None = None
     ) -> object:
         """Invoke the behavior `path` and return its response. Raises Refusal, but waits for a deployment that wakes."""
+        if self.has_several_sites:
+            select_site_for_request(self, path, payload or {})
         started_at, last_detail = time.monotonic(), ""
         while True:
             try:
@@ -101,10 +164,14 @@ class SiteSession(ABC):
     @answers.of_get
     def get(self, path: str, **params: Any) -> object:
         """Read a resource below /api/v1. Raises Refusal."""
+        if self.has_several_sites:
+            select_site_for_request(self, path, params)
         return self.client.get(path, **params)
 
     def deployment(self, key: str) -> answers.DeploymentDetail:
         """Read a deployment by its id, its name or `owner/name`. Raises Refusal."""
+        if self.has_several_sites:
+            select_site_of_work(self, key)
         owner, _, name = key.rpartition("/")
         deployment: answers.DeploymentDetail = self.get(
             f"/deployments/{quote(name)}/", **({"owner": owner} if owner else {})
@@ -133,6 +200,17 @@ class SiteSession(ABC):
 def find_joined_site(session: SiteSession) -> SavedLogin | None:
     """Return the session's site if this computer has joined it. Its owner is then a lender, whatever it claims."""
     return next((site for site in list_joined_sites(session.home) if site.url == session.client.url), None)
+
+
+def add_site_field(item: Mapping[str, object], site: str) -> None:
+    """Mark an item of a response with the name of its site, if there are several."""
+    if site:
+        cast("dict[str, object]", item)[SITE_FIELD] = site
+
+
+def get_site_field(item: Mapping[str, object]) -> str:
+    """Return the name of an item's site; empty unless there are several."""
+    return str(item.get(SITE_FIELD, ""))
 
 
 def join_first[Item](items: Sequence[Item], format_item: Callable[[Item], str]) -> str:

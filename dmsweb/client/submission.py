@@ -47,6 +47,10 @@ class DeploymentOptions:
         """Return the paths at which the work gets the results of its dependencies."""
         return [entry["Results"] for entry in self._dependencies if entry.get("Results")]
 
+    def list_dependencies(self) -> list[str]:
+        """Return the names of the jobs and arrays for which the work waits."""
+        return [entry["Name"] for entry in self._dependencies]
+
     def list_unmounted_dependencies(self) -> list[str]:
         """Return the names of the dependencies whose results a script finds in its project."""
         return [entry["Name"] for entry in self._dependencies if not entry.get("Results")]

@@ -143,15 +143,11 @@ def prepare_task(
     script, is_name_chosen = inputs.script, bool(task.name)
     array_fields = rerun.array_fields if rerun else None
     task, selection = _complete_task(session, task, inputs, options, array_fields or {})
-    identity = RunIdentity.derive(task, inputs.folder, inputs.secret_values, is_name_chosen=is_name_chosen)
-    if array_fields is not None:
-        identity = identity.narrow_to_array(task, array_fields, options.after)
-    has_results = bool(task.results or task.has_upload) and not task.sleep_after
-    is_named_job = is_name_chosen and has_results and not identity.is_array
+    identity = derive_run_identity(task, inputs, options, rerun, is_name_chosen=is_name_chosen)
 
     with ExitStack() as lock:
         earlier = _EarlierWork()
-        if rerun and (script or is_named_job):
+        if rerun and can_continue_task(task, inputs, identity):
             task = replace(task, metadata=identity.build_metadata())
             lock.push(lock_command(session, identity.key))
             earlier = _find_work_to_continue(session, identity, task, rerun)
@@ -190,6 +186,27 @@ def prepare_task(
         return PreparedTask(
             ensemble, script, selected, earlier.job, earlier.array_id, record, machines, lock.pop_all()
         )
+
+
+def derive_run_identity(
+    task: SingleTask,
+    inputs: TaskInputs,
+    options: DeploymentOptions,
+    rerun: Rerun | None,
+    *,
+    is_name_chosen: bool,
+) -> RunIdentity:
+    """Return the identity of a completed task, or of its array."""
+    identity = RunIdentity.derive(task, inputs.folder, inputs.secret_values, is_name_chosen=is_name_chosen)
+    if rerun and rerun.array_fields is not None:
+        return identity.narrow_to_array(task, rerun.array_fields, options.after)
+    return identity
+
+
+def can_continue_task(task: SingleTask, inputs: TaskInputs, identity: RunIdentity) -> bool:
+    """Say whether the same command continues this work: a script, or a named job with results."""
+    has_results = bool(task.results or task.has_upload) and not task.sleep_after
+    return bool(inputs.script) or (identity.is_name_chosen and has_results)
 
 
 def _complete_task(

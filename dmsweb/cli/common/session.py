@@ -13,7 +13,7 @@ import codecs
 import functools
 import os
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NoReturn
@@ -27,7 +27,7 @@ from dmsweb.cli.common.output import Output
 from dmsweb.cli.common.server_only import require_server
 from dmsweb.cli.common.terminal_filter import get_unfiltered_stdout
 from dmsweb.cli.help.table import spell_command
-from dmsweb.client.saved_login import SavedLogin, apply_saved_login
+from dmsweb.client.saved_login import SavedLogin
 from dmsweb.client.session import SiteSession
 from dmsweb.home import Home
 from node.actors.rules.headers import FIELD
@@ -39,6 +39,24 @@ lazy from dmsweb.launch.service.places import become_owner
 UTF8 = codecs.getincrementaldecoder("utf-8")
 # These verbs change the machine, not only the site.
 ROOT_COMMANDS = ("install", "upgrade", "uninstall", "testbed")
+# These change no work, so a name need not be confirmed by joined sites that are off.
+READING_COMMANDS = frozenset(
+    {
+        "compare",
+        "fetch",
+        "forward",
+        "get",
+        "history",
+        "inspect",
+        "logs",
+        "open",
+        "plan",
+        "ps",
+        "show",
+        "stats",
+        "wait",
+    }
+)
 OPTIONS = ("json", "home", "url", "token")
 HELP_OPTIONS = ["--help", "-h"]
 ALIASES = {"ls": "list", "rm": "delete", "inspect": "show"}
@@ -64,14 +82,22 @@ class Session(SiteSession):
     project: Callable[[], str] | None = None
     # --yes: nobody is asked before a command that affects waiting work or deletes data.
     yes: bool = False
+    sites: Sequence[SavedLogin] = ()
+    offline_sites: dict[str, Refusal] = field(default_factory=dict)
     _client: _LazyTransport | None = None
+    # By address. The copies of this session share them, so the selected site's connection is already open.
+    _transports: dict[str, _LazyTransport] = field(default_factory=dict)
     _decoders: dict[str, codecs.IncrementalDecoder] = field(default_factory=dict)
 
     @property
     def client(self) -> Transport:
         """The connection to the site, opened at its first use."""
         if self._client is None:
-            self._client = Transport.connect(self.home, self.url, self.token)
+            self.require_one_site()
+            self._client = self._transports.get(self.url) or Transport.connect(
+                self.home, self.url, self.token
+            )
+            self._transports[self.url] = self._client
         return self._client
 
     @property
@@ -131,7 +157,7 @@ class Session(SiteSession):
                 f"{command} works on this machine, not on the site at {self.url}",
                 hint="omit --url, or run it on the machine of that site",
             )
-        self.url = self.token = ""
+        self.url, self.token, self.sites = "", "", ()
         require_server()
         if not os.geteuid() and command.rpartition(" ")[2] not in ROOT_COMMANDS:
             become_owner(self.home)
@@ -223,7 +249,10 @@ def common_options(command: Callable[..., Any]) -> Callable[..., Any]:
             "--token", default=None, metavar="TOKEN", help="API token for --url; default: DMS_TOKEN."
         ),
         click.option(
-            "--url", default=None, metavar="URL", help="Another site than the local one; default: DMS_URL."
+            "--url",
+            default=None,
+            metavar="URL",
+            help="Another site, or a joined one by name; default: DMS_URL.",
         ),
         click.option(
             "--home", default=None, metavar="DIR", help="The site's folder; default: DMS_HOME, else ~/.dms."
@@ -241,7 +270,7 @@ def apply_global_options(session: Session, options: Mapping[str, Any]) -> None:
     if options.get("home"):
         session.home = Home(Path(options["home"]).expanduser().absolute())
     if options.get("url"):
-        session.url = options["url"]
+        session.url, session.sites = options["url"], ()
     if options.get("token"):
         session.token = options["token"]
 
@@ -272,8 +301,9 @@ def cli_command(
             session.yes |= bool(values.get("yes"))
             if local_only:
                 session.use_local_site(f"{DMS} {spelling}")
-            elif not (chooses_site or (session.url and session.token)):
+            elif not chooses_site:
                 use_saved_login(session)
+            session.reads_only = name in READING_COMMANDS
             return function(session, **values)
 
         make: Callable[[Callable[..., Any]], click.Command]
@@ -289,8 +319,9 @@ def cli_command(
 
 
 def use_saved_login(session: Session) -> None:
-    """Use the site of `login`, unless another one is named."""
-    session.url, session.token = apply_saved_login(session.home, session.url, session.token)
+    """Use the saved logins, unless another site is named. A command that another one runs keeps that one's sites."""
+    if not session.sites:
+        session.apply_saved_logins()
 
 
 def create_command_group(name: str, *, help: str, cls: type[DmsGroup] = DmsGroup) -> click.Group:

@@ -16,6 +16,7 @@ from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.cli.compose.deployed_project import DeployedProject
 from dmsweb.cli.costs.price import accept_price_option
 from dmsweb.cli.deployments.project import resolve_deployment_name
+from dmsweb.cli.deployments.project_options import get_project_options
 from dmsweb.cli.deployments.waiting import print_failed_log_tails
 from dmsweb.cli.files.folder_option import include_option
 from dmsweb.cli.updates.scale import parse_replica_counts
@@ -24,9 +25,11 @@ from dmsweb.client.instances import UNENDED, fetch_instances
 from dmsweb.client.waiting import watch_site
 lazy from deployments.ensemble.parse import has_schedule
 lazy from dmsweb.cli.compose.selection import ServiceSelection
+lazy from dmsweb.cli.deployments.source import SourceOptions, choose_site_for_source
 lazy from dmsweb.cli.run.one_off import start_and_wait
 lazy from dmsweb.cli.schedules.verbs import submit_schedule
 lazy from dmsweb.cli.updates.apply import plan_and_apply_ensemble
+lazy from dmsweb.client.submission import DeploymentOptions
 
 WAIT_S = RenewedTimeout(900)
 
@@ -93,7 +96,10 @@ def up(
         raise click.UsageError(
             "--detach does not wait for an end, so it excludes --exit-code-from and its like"
         )
-    name, deployed = resolve_deployment_name(session, ""), DeployedProject(session)
+    name, project = resolve_deployment_name(session, ""), get_project_options()
+    source = SourceOptions(project.files, project.profiles, project.env_files)
+    choose_site_for_source(session, source, DeploymentOptions(name=name, replace=True))
+    deployed = DeployedProject(session)
     deployed.warn_about_legacy_volumes(yes=yes or dry_run)
     deployed.preserve_services_and_volumes(services)
     selection = ServiceSelection.from_project(

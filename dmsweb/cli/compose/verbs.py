@@ -14,7 +14,9 @@ from dmsweb.client.session import warn_on_refusal
 @deployments_argument
 def inspect(session: Session, deployments: tuple[str, ...]) -> None:
     """Print for each deployment the document of `show --json`."""
-    session.output.print_json([fetch_full_deployment(session, key, standbys=True) for key in deployments])
+    session.output.print_json(
+        [fetch_full_deployment(session.copy_for_selection(), key, standbys=True) for key in deployments]
+    )
 
 
 @cli_command("version", help="Print the release of this command, and that of each machine of the site.")

@@ -217,7 +217,14 @@ def rm(session: Session, deployments: tuple[str, ...], force: bool, unnamed: boo
     for key in deployments:
         try:
             deleted.append(
-                _delete_deployment(session, key, stops=force, unnamed=unnamed, dry_run=False, timeout=timeout)
+                _delete_deployment(
+                    session.copy_for_selection(),
+                    key,
+                    stops=force,
+                    unnamed=unnamed,
+                    dry_run=False,
+                    timeout=timeout,
+                )
             )
         except Refusal as refusal:
             problem = refusal.to_problem()

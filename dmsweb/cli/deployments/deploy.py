@@ -19,6 +19,7 @@ from dmsweb.cli.deployments.show import print_inherited_publications, print_plac
 from dmsweb.cli.deployments.source import (
     SourceOptions,
     choose_files,
+    choose_site_for_source,
     file_arguments,
     load_ensemble_text,
     print_volume_status,
@@ -108,10 +109,13 @@ def deploy(
     reset_fields = build_reset_fields(resets, on=on, own_machines=own_machines, max_runtime=max_runtime)
     if times and array is not None:
         raise click.UsageError("an array cannot have a schedule")
-    uploads = Uploads(site=session, include=include)
-    text, warnings = load_ensemble_text(
-        session, SourceOptions(files, profiles, env_files), uploads, strict=strict
+    source = SourceOptions(files, profiles, env_files)
+    placement = DeploymentOptions(name=name, on=on, after=after, replace=replace)
+    on = choose_site_for_source(
+        session, source, placement, is_array=array is not None, is_schedule=bool(times)
     )
+    uploads = Uploads(site=session, include=include)
+    text, warnings = load_ensemble_text(session, source, uploads, strict=strict)
     if after and (times or has_schedule(text)):
         raise click.UsageError("a schedule excludes --after")
     yes = confirm_price(session, text, yes=yes, own=own_machines, on=on)

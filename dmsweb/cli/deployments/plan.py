@@ -117,6 +117,8 @@ def plan(
             raise click.UsageError("give a DEPLOYMENT or the options for an ensemble, not both")
         _print_next_step(session, deployment)
         return
+    on = session.select_named_site(on)
+    session.require_one_site()
     text, warnings = load_ensemble_text(
         session,
         SourceOptions(files, profiles, env_files),

@@ -15,12 +15,15 @@ from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployments.project_options import get_project_options
 from dmsweb.cli.files.folder_option import include_option
 from dmsweb.client import answers
+from dmsweb.client.submission import DeploymentOptions
 from dmsweb.client.uploads.compose import ComposeFiles
 from dmsweb.client.uploads.source import (
     finish_ensemble_text,
     read_project_files,
 )
 from dmsweb.client.uploads.uploads import Uploads
+lazy from dmsweb.client.sites.choice import choose_site_for_files
+lazy from dmsweb.client.sites.lookup import WorkKind
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,6 +80,26 @@ def choose_files(arguments: tuple[str, ...], options: tuple[str, ...]) -> tuple[
     if arguments and options:
         raise click.UsageError(f"unexpected extra argument ({arguments[0]}): the file is already named")
     return arguments or options
+
+
+def choose_site_for_source(
+    session: Session,
+    source: SourceOptions,
+    options: DeploymentOptions,
+    *,
+    is_array: bool = False,
+    is_schedule: bool = False,
+) -> str:
+    """Select the joined site for these files, and return the machine that `options.on` names there, if any."""
+    if not session.has_several_sites:
+        return session.select_named_site(options.on)
+    project = get_project_options()
+    # The files are read again for the chosen site, and that reports their problems.
+    files = ComposeFiles.find(
+        source.files, source.profiles, source.env_files, lambda text: None, project.directory
+    )
+    kind = WorkKind.ARRAY if is_array else WorkKind.SCHEDULE if is_schedule else WorkKind.DEPLOYMENT
+    return choose_site_for_files(session, files, options, kind, prefix=project.prefix).on
 
 
 def load_ensemble_text(

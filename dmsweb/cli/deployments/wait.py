@@ -57,8 +57,10 @@ def wait(
     if (attach or results) and len(deployments) > 1:
         raise click.UsageError("--attach and --results take one job")
     deadline = compute_deadline(timeout)
+    # The first keeps this session, which notices Ctrl-C.
+    sites = [session, *(session.copy_for_selection() for _ in deployments[1:])]
     with limit_requests(deadline):
-        documents = [session.deployment(key) for key in deployments]
+        documents = [site.deployment(key) for site, key in zip(sites, deployments, strict=True)]
     key = documents[0]["id"]
     mappings = list(map(ResultMapping.parse, results))
     record = find_job(session.home, key) if attach else None
@@ -80,7 +82,10 @@ def wait(
             past_attempts=record.past_attempts if record else None,
         )
         session.exit(watcher.follow_until_exit(remove=False))
-    items = [_wait_for_end(session, document, timeout, deadline) for document in documents]
+    items = [
+        _wait_for_end(site, document, timeout, deadline)
+        for site, document in zip(sites, documents, strict=True)
+    ]
     session.show({"items": items}, lambda out: None)
     if any(item["exit_code"] is None for item in items):
         session.exit(EXIT_TIMED_OUT)

@@ -71,7 +71,7 @@ def _join_as_computer(session: Session, link: InvitationLink, connect_mode: str 
         f"joined {login.name} as {account.name}",
     )
     if not session.json:
-        option = "" if login in list_default_sites(session.home) else f" --url {login.url}"
+        option = "" if login in list_default_sites(session.home) else f" --url {login.name}"
         session.output.log(
             f"`{DMS}{option} machines` lists what you can use, and `{DMS}{option} run` runs a script there"
         )

@@ -3,11 +3,12 @@
 import click
 
 from capabilities.rules.product import DMS
-from dmsweb.cli.common.behavior_commands import call_and_print
 from dmsweb.cli.common.options import FiniteNumber
 from dmsweb.cli.common.output import Output, build_table, format_age
-from dmsweb.cli.common.session import cli_command
+from dmsweb.cli.common.session import Session, cli_command
 from dmsweb.client import answers
+from dmsweb.client.machines import fetch_pool
+from dmsweb.client.session import get_site_field
 from node.pages.rules.formats import describe_connection, format_core_number, format_gib
 from node.pages.rules.states import get_state_label
 
@@ -40,12 +41,16 @@ HEADERS = (
     metavar="GIB",
     help="Only machines with at least this much free memory.",
 )
-@call_and_print(
-    "/dms/node/deployment/plan/machines", GPU="gpu", NoCharge="no_charge", Cores="least", MemoryGiB="memory"
-)
-def machines(
-    out: Output, answer: answers.PoolResponse, gpu: bool, no_charge: bool, least: float, memory: float
-) -> None:
+def machines(session: Session, gpu: bool, no_charge: bool, least: float, memory: float) -> None:
+    """Invoke /dms/node/deployment/plan/machines."""
+    filters = {"GPU": gpu, "NoCharge": no_charge, "Cores": least, "MemoryGiB": memory}
+    pool = fetch_pool(session, filters)
+    # The pool of a joined site is its owner's matter.
+    suggests_pooling = not (any(filters.values()) or any(site.name for site in session.sites))
+    session.show(pool, lambda out: _print_pool(out, pool, suggests_pooling=suggests_pooling))
+
+
+def _print_pool(out: Output, answer: answers.PoolResponse, *, suggests_pooling: bool) -> None:
     out.wide = True  # a price that is cut would mislead
     site_machines = [(site, pool_machine) for site in answer["Sites"] for pool_machine in site["Machines"]]
     notes = [_list_notes(machine) for _, machine in site_machines]
@@ -58,7 +63,7 @@ def machines(
             out.print_line(f"connection to {site['Name']}: {connection}")
     if answer["OwnOnly"]:
         out.print_line(f"no lent machine is listed: {answer['OwnOnly']}")
-    elif not any((gpu, no_charge, least, memory, *(site["DID"] for site in answer["Sites"]))):
+    elif suggests_pooling and not any(site["DID"] for site in answer["Sites"]):
         out.print_line(f"no other site lends to this one; {DMS} machines invite --pool invites one")
 
 
@@ -78,7 +83,7 @@ def _build_machine_row(site: answers.PoolSite, machine: answers.PoolMachine) -> 
     gpus = (f"{kind['Free']} of {kind['Offered']} {kind['Name']}" for kind in machine["GPUs"])
     return [
         machine["Name"],
-        site["Name"] if site["DID"] else "your site",
+        site["Name"] if site["DID"] else get_site_field(site) or "your site",
         get_state_label(machine["State"] if site["Current"] else _get_silent_state(site)),
         ", ".join(gpus),
         _format_free_of_offered(

@@ -4,6 +4,7 @@ import os
 import sys
 import time
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -46,7 +47,9 @@ from dmsweb.client.submission import DeploymentOptions
 from dmsweb.client.task_preparation import PreparedTask, Rerun, TaskInputs, add_secrets, prepare_task
 from node.machines.rules.executors import get_abilities
 lazy from dmsweb.cli.deployments.show import print_inherited_publications
+lazy from dmsweb.cli.deployments.source import SourceOptions, choose_site_for_source
 lazy from dmsweb.client.env_files import resolve_env_options
+lazy from dmsweb.client.sites.choice import choose_site_for_task
 
 STANDALONE_OPTIONS = frozenset(
     {"cpu", "ram", "memory", "disk", "gpus", "ports", "volumes", "folder", "executor", "pull", "sleep_after"}
@@ -116,6 +119,12 @@ class RunOptions(NamedTuple):
     def is_detached(self) -> bool:
         """Whether the command line returns after the submission."""
         return self.detach or bool(self.times or self.sleep_after)
+
+    @property
+    def rerun(self) -> Rerun | None:
+        """The options that decide whether it continues earlier work. A schedule never does."""
+        array_fields = self.array.members if self.array else None
+        return None if self.times else Rerun(not self.no_resume, bool(self.after), array_fields)
 
 
 class RunRequest(NamedTuple):
@@ -341,7 +350,7 @@ def run(session: Session, **values: Any) -> None:
     began_at = time.time()
     options = _read_options(session, RunOptions(**values))
     try:
-        request = _build_request(session, options, began_at)
+        request = _choose_site(session, _build_request(session, options, began_at))
         if options.service and options.times:
             _schedule_in_service(session, request)
         elif options.service:
@@ -361,11 +370,21 @@ def run(session: Session, **values: Any) -> None:
         session.exit(EXIT_DMS_ERROR)
 
 
+def _choose_site(session: Session, request: RunRequest) -> RunRequest:
+    """Select one of the joined sites, and return the request for it."""
+    options, placement = request.options, request.placement
+    if session.has_several_sites and options.service:
+        deployed = DeploymentOptions(name=options.deployment, replace=True)
+        choose_site_for_source(session, SourceOptions(options.files), deployed)
+    elif session.has_several_sites:
+        placement = choose_site_for_task(session, request.task, request.inputs, placement, options.rerun)
+    placement = replace(placement, on=session.select_named_site(placement.on))
+    return request._replace(placement=placement, payload=placement.build_request())
+
+
 def _run_job(session: Session, request: RunRequest) -> None:
     """Run a script or an image once."""
-    options = request.options
-    rerun = Rerun(not options.no_resume, bool(options.after))
-    prepared, yes = _send_inputs(session, request, rerun)
+    prepared, yes = _send_inputs(session, request)
     key = _submit_job(session, prepared, request.payload | prepared.build_request(), yes=yes)
     prepared.finish_submission(session, key)
     _follow_unless_detached(session, request, key, request.task, prepared)
@@ -374,8 +393,7 @@ def _run_job(session: Session, request: RunRequest) -> None:
 def _run_array(session: Session, request: RunRequest, array: ArrayOptions) -> None:
     """Run a script or an image for each task of an array."""
     options = request.options
-    rerun = Rerun(not options.no_resume, bool(options.after), array.members)
-    prepared, yes = _send_inputs(session, request, rerun)
+    prepared, yes = _send_inputs(session, request)
     from dmsweb.cli.arrays.follower import follow_new_array, print_submitted_array, submit_array_request
 
     submitted = submit_array_request(session, request.payload | prepared.build_request(), array, yes=yes)
@@ -392,7 +410,7 @@ def _run_array(session: Session, request: RunRequest, array: ArrayOptions) -> No
 
 def _schedule_job(session: Session, request: RunRequest) -> None:
     """Make a schedule of a script or an image."""
-    prepared, yes = _send_inputs(session, request, rerun=None)
+    prepared, yes = _send_inputs(session, request)
     from dmsweb.cli.schedules.verbs import submit_schedule
 
     submit_schedule(session, request.payload | prepared.build_request() | request.options.times, yes=yes)
@@ -422,7 +440,7 @@ def _schedule_in_service(session: Session, request: RunRequest) -> None:
     )
 
 
-def _send_inputs(session: Session, request: RunRequest, rerun: Rerun | None) -> tuple[PreparedTask, bool]:
+def _send_inputs(session: Session, request: RunRequest) -> tuple[PreparedTask, bool]:
     """Send the task's files and secrets to the site. Also return whether its price is accepted already."""
     submitter = create_submitter(session, yes=request.options.yes)
     prepared = prepare_task(
@@ -432,7 +450,7 @@ def _send_inputs(session: Session, request: RunRequest, rerun: Rerun | None) -> 
         disk=request.options.disk,
         submitter=submitter,
         options=request.placement,
-        rerun=rerun,
+        rerun=request.options.rerun,
     )
     return prepared, submitter.price_accepted
 

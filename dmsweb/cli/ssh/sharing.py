@@ -25,7 +25,7 @@ from dmsweb.cli.common.session import Session
 from dmsweb.cli.ssh.channels import SshDestination
 from dmsweb.cli.ssh.handover import READY, READY_TIMEOUT_S
 from dmsweb.cli.ssh.server import serve_ssh
-from dmsweb.client.saved_login import SavedLogin
+from dmsweb.client.saved_login import list_default_sites
 from dmsweb.client.transport import Transport
 
 # A loop over many deployments must not leave a process for each.
@@ -96,7 +96,7 @@ class SharedServer:
         self._session, self._host_key = session, host_key
         self._resolve, self._plain_name = resolve, plain_name
         self._shown_streams = shown_streams
-        self._login = SavedLogin.load(session.home)
+        self._logins = list_default_sites(session.home)
         self._target = resolve()
         self._threads: list[threading.Thread] = []
         self._refused = False
@@ -144,7 +144,7 @@ class SharedServer:
             and now - self._used_at < NUMBERS.ssh_shared_idle_s
             and now - self._started_at < LIFETIME_S
             and 0 <= now - self._checked_at < NUMBERS.ssh_shared_check_s + SUSPEND_S
-            and SavedLogin.load(session.home) == self._login
+            and list_default_sites(session.home) == self._logins
             and (current.url, current.token) == (session.client.url, session.client.token)
             and self._host_key.exists()
         )

@@ -22,7 +22,7 @@ from dmsweb.cli.deployments.project import (
 )
 from dmsweb.cli.deployments.services import resolve_replica_names
 from dmsweb.cli.ssh import config, handover
-from dmsweb.client.saved_login import SavedLogin
+from dmsweb.client.saved_login import list_default_sites
 from dmsweb.client.session import suppress_missing_or_forbidden
 lazy from dmsweb.cli.ssh.channels import SshDestination
 lazy from dmsweb.cli.ssh.server import serve_ssh_on_stdio
@@ -94,6 +94,8 @@ def ssh(
         deployment = session.deployment(deployment)["id"]
         if not deployment.isalnum():  # it goes into a line for the shell, among the options of this command
             raise Refusal("unexpected_response", f"the site has sent {deployment!r} as the deployment's id")
+    if session.has_several_sites:
+        session.deployment(deployment)  # no site has it, and this says where it was looked for
     config.ensure_host_key(folder := _get_ssh_folder())
     options = config.build_ssh_options(session, folder, config.HANDOVER_SOURCE) | {
         "User": user or config.DEFAULT_USER
@@ -169,8 +171,8 @@ def _serve(
 def ssh_config(session: Session, remove: bool, only_print: bool, file: Path | None) -> None:
     """Change the configuration. The site is not asked."""
     file = (file or _get_ssh_folder() / "config").absolute()
-    saved = SavedLogin.load(session.home)
-    if session.url and not remove and (saved is None or not saved.matches_link(session.url)):
+    is_saved = any(site in session.sites for site in list_default_sites(session.home))
+    if session.url and not (remove or is_saved):
         hint = f"{DMS} login {session.url} stores one"
         raise Refusal("no_login", f"an editor needs a stored login at {session.url}", hint=hint)
     try:

@@ -15,6 +15,7 @@ from dmsweb.cli.deployments.deploy import submit_and_report
 from dmsweb.cli.deployments.source import (
     SourceOptions,
     choose_files,
+    choose_site_for_source,
     file_arguments,
     find_project_outline,
     load_ensemble_text,
@@ -78,10 +79,11 @@ def apply(
 ) -> None:
     """Invoke /dms/node/deployment/update/plan, and then /dms/node/deployment/update or /dms/node/deployment/new."""
     files = choose_files(named_files, files)
+    source = SourceOptions(files, profiles, env_files)
+    on = choose_site_for_source(session, source, DeploymentOptions(name=name, on=on, replace=True))
     choices = DeploymentOptions(on=on, own_machines=own_machines, max_runtime_s=max_runtime).build_request()
     choices |= build_reset_fields(resets, on=on, own_machines=own_machines, max_runtime=max_runtime)
     uploads = Uploads(site=session, include=include)
-    source = SourceOptions(files, profiles, env_files)
     text, warnings = load_ensemble_text(session, source, uploads, strict=strict)
     uploads.upload(session)  # the site compares the contents of files
     if has_schedule(text):

@@ -5,10 +5,12 @@ import sqlite3
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from dmsweb.client.session import Reporter
 from dmsweb.home import Home
+
+if TYPE_CHECKING:
+    from dmsweb.client.session import Reporter
 
 FILE: Final = "downloads.sqlite3"
 LOCK_TIMEOUT_S: Final = 30.0
@@ -19,6 +21,9 @@ _SCHEMA: Final = """
     CREATE TABLE IF NOT EXISTS jobs (id TEXT PRIMARY KEY, folder BLOB, record TEXT) WITHOUT ROWID;
     CREATE INDEX IF NOT EXISTS jobs_by_folder ON jobs (folder);
     CREATE TABLE IF NOT EXISTS notes (path BLOB, topic TEXT, value TEXT, PRIMARY KEY (path, topic)) WITHOUT ROWID;
+    CREATE TABLE IF NOT EXISTS places (
+        subject BLOB, site TEXT, noted_at REAL, PRIMARY KEY (subject, site)
+    ) WITHOUT ROWID;
 """
 # Release 0.7 had the tables `arrivals` and `projects`.
 _MIGRATION: Final = """

@@ -1,8 +1,10 @@
 """Reads what is to be deployed: an ensemble, or compose files, which are converted on the fly."""
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
@@ -11,9 +13,12 @@ from capabilities.rules.text import decode_text_file
 from deployments.compose.allowance_notes import merge_allowance_notes
 from deployments.compose.notes import Translation
 from deployments.compose.translation import find_compose_service_names
+from deployments.ensemble.model import Ensemble
+from deployments.ensemble.parse import parse_ensemble
 from deployments.ensemble.problems import Problem
 from deployments.formats.answers import Doubt
 from deployments.formats.attached_compose_file import attach_compose_file
+from deployments.rules.names import NAME_MAX, derive_deployment_name
 from dmsweb.client.session import SiteSession, warn_on_refusal
 from dmsweb.client.uploads.compose import ComposeFiles, read_compose
 from dmsweb.client.uploads.ensemble_file import read_valid_ensemble_text, report_ensemble_warnings
@@ -46,6 +51,22 @@ def read_project_files(
     if len(files) == 1 and content:
         translation = replace(translation, compose_file=decode_text_file(content, errors="replace"))
     return files[0], translation
+
+
+def preview_project(compose_files: ComposeFiles, prefix: str) -> tuple[str, Ensemble | None]:
+    """Return the name and the ensemble of files, as far as they are known without a site. This reports nothing."""
+    files, name = compose_files.files, ""
+    if not all(Path(file).is_file() for file in files):  # a pipe can be read only once
+        return "", None
+    with suppress(Refusal):
+        if len(files) == 1 and find_compose_service_names(read_compose(files[0])) is None:
+            text: str | None = read_valid_ensemble_text(files[0], uploads=Uploads())
+        else:
+            name = outline.name[:NAME_MAX] if (outline := compose_files.read_outline()) else ""
+            text = compose_files.translate(name=prefix, uploads=Uploads()).text
+        if text and (ensemble := parse_ensemble(text).ensemble):
+            return derive_deployment_name(ensemble), ensemble
+    return name, None
 
 
 def finish_ensemble_text(
