@@ -13,8 +13,9 @@ import click
 from capabilities.rules.certificate_pins import PIN_MARK, PinMismatchError
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from dmsweb.cli.accounts.leave import KEY_LENGTH, leave_joined_site
 from dmsweb.cli.common.impact import can_prompt
-from dmsweb.cli.common.session import Session, cli_command
+from dmsweb.cli.common.session import Session, cli_command, make_yes_option
 from dmsweb.client.connections import CERTIFICATE_CHANGED, CERTIFICATE_UNTRUSTED, translate_certificate_error
 from dmsweb.client.errors import SiteRefusal
 from dmsweb.client.saved_login import SavedLogin
@@ -22,7 +23,6 @@ from dmsweb.client.transport import NO_TOKEN, Transport
 
 POLL_S = 1.0
 IMPOSSIBLE_PIN = "0" * 64
-KEY_LENGTH = 15  # the first characters of an API token name it
 
 
 @cli_command(
@@ -99,9 +99,23 @@ def _confirm_fingerprint(session: Session, url: str, fingerprint: str, problem: 
     raise Refusal(CERTIFICATE_UNTRUSTED, detail, hint=hint, fingerprint=fingerprint)
 
 
-@cli_command("logout", help="End the login to another site. Commands then work on this machine's site again.")
-def logout(session: Session) -> None:
+@cli_command(
+    "logout",
+    help="End the login to another site, or leave the joined site NAME. Commands then work without that site.",
+)
+@click.argument("name", default="")
+@make_yes_option("Do not ask before your last computer leaves a joined site.")
+def logout(session: Session, name: str) -> None:
     """Revoke the saved API token and delete it. An unreachable site keeps the token until it expires."""
+    if name:
+        session.url, session.token = name, ""
+        session.apply_saved_logins()
+        if not session.sites:
+            raise Refusal("not_found", f"this computer has not joined {name}", status=404)
+    session.require_one_site()
+    if session.sites and session.sites[0].name:
+        leave_joined_site(session, session.sites[0])
+        return
     saved = SavedLogin.load(session.home)
     if saved is None:
         session.show({"url": ""}, "not logged in to another site")
