@@ -32,7 +32,7 @@ class FriendSite(ThreadingHTTPServer):
         key = f"{self.name.encode().hex()}{len(self.deployments):02}".ljust(64, "0")
         self.deployments.append(
             {"id": key, "name": name, "status": status, "state": status, "outcome": "", "reason": ""}
-            | {"created_at": f"2027-01-0{len(self.name)}T00:00:00Z"}
+            | {"owner_name": "me", "created_at": f"2027-01-0{len(self.name)}T00:00:00Z"}
         )
         return key
 
