@@ -133,9 +133,8 @@ def _list_diff_hints(comparison: answers.Comparison) -> list[str]:
     newest = comparison.get("newest_code_run")
     sites = {run["id"]: get_site_field(run) for run in comparison["runs"]}
     older = [run["id"] for run in comparison["runs"] if run.get("has_older_code") and run["id"] != newest]
-    older = [
-        key for key in older if sites[key] == sites.get(newest, "")
-    ]  # a site knows only its own runs' code
+    # A site knows only the code of its own runs.
+    older = [key for key in older if sites[key] == sites.get(newest, "")]
     return [f"the difference: {DMS} compare --diff {key[:8]} {newest[:8]}" for key in older[:1]]
 
 

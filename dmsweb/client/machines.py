@@ -52,12 +52,15 @@ def fetch_pool(session: SiteSession, filters: Mapping[str, object] | None = None
     if not session.has_several_sites:
         return pools[""]
     totals: dict[str, int] = {}
+    dids = {login.name: login.did for login in session.sites}
     for name, pool in pools.items():
         for field, amount in cast("dict[str, int]", pool["Totals"]).items():
             so_far = totals.get(field, 0)
             totals[field] = max(so_far, amount) if field in LARGEST_MACHINE_FIELDS else so_far + amount
         for site in pool["Sites"]:
             add_site_field(site, name)
+            if site["DID"] in ("", dids[name]):
+                site["Name"] = name  # two friends may have given their sites the same name
     sites = [site for pool in pools.values() for site in pool["Sites"]]
     return {"Sites": sites, "Totals": cast("answers.PoolTotals", totals), "OwnOnly": ""}
 
@@ -66,7 +69,7 @@ def _parse_machine(site: answers.PoolSite, machine: answers.PoolMachine) -> Mach
     centicores = machine.get("CenticoresFree")
     return Machine(
         name=machine["Name"],
-        site=get_site_field(site) or site["Name"],
+        site=site["Name"],
         lent=bool(site["DID"] or get_site_field(site)),
         state=get_state_label(machine["State"] if site["Current"] else "not answering"),
         reason=machine["Why"] or site["Why"],

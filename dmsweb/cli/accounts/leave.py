@@ -1,6 +1,5 @@
 """`site logout` for a joined site: revokes this computer there, and ends the agreement if it was the last one."""
 
-from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.impact import confirm, confirm_data_loss
 from dmsweb.cli.common.session import Session
@@ -12,43 +11,42 @@ KEY_LENGTH = 15  # the first characters of an API token name it
 
 def leave_joined_site(session: Session, site: SavedLogin) -> None:
     """Delete the saved login of the session's site, also if that does not respond, and say what stays there."""
+    remains = "your account, work and files stay there"
     try:
-        computers = _count_computers(session)
+        ends_agreement = _is_last_computer_of_guest(session)
     except Refusal as refusal:
-        session.output.log(f"this computer cannot be revoked at {site.name}: {refusal.detail}")
-        confirm(session, "Delete its login all the same?", code="not_left")
-        remains = "your account, work and files stay there; ask its owner to revoke this computer"
+        confirm(session, f"{refusal.detail}\nDelete the login all the same?", code="not_left")
+        failure = refusal.detail
     else:
-        if computers == 1:
+        if ends_agreement:
             confirm_data_loss(
                 session,
-                f"this is your last computer at {site.name}: a guest's agreement ends and their work stops, "
+                f"this is your last computer at {site.name}, so your agreement ends, your work stops, "
                 "and you can no longer fetch your results",
             )
-        has_left = computers == 1 and _end_agreement(session)
-        session.call("/dms/token/revoke", {"Key": site.token[:KEY_LENGTH]})
-        remains = (
-            "your agreement has ended, and your files stay there until its owner removes them"
-            if has_left
-            else "your account, work and files stay there"
-        )
+            session.call("/dms/me/leave")
+            remains = "your agreement has ended, and your files stay there until its owner removes them"
+        failure = _revoke_token(session, site)
     site.delete(session.home)
-    session.show({"url": site.url}, f"left {site.name}; {remains}; {DMS} machines join needs a new link")
+    if failure:
+        session.output.warn(
+            f"{site.name} has not confirmed that this computer is revoked: {failure}",
+            "ask its owner to revoke it",
+        )
+    session.show({"url": site.url}, f"left {site.name}; {remains}")
 
 
-def _count_computers(session: Session) -> int:
-    """Return the number of the account's computers; 0 if the site does not tell."""
+def _is_last_computer_of_guest(session: Session) -> bool:
     with suppress_missing_or_forbidden():
-        return len(session.call("/dms/computer/list")["Computers"])
-    return 0
+        computers = session.call("/dms/computer/list")["Computers"]
+        return len(computers) == 1 and bool(computers[0]["Guest"])
+    return False
 
 
-def _end_agreement(session: Session) -> bool:
-    """Return False for a colleague's account, which has none."""
+def _revoke_token(session: Session, site: SavedLogin) -> str:
+    """Return why that may have failed. The site may close a revoked computer's connection before it responds."""
     try:
-        session.call("/dms/me/leave")
+        session.call("/dms/token/revoke", {"Key": site.token[:KEY_LENGTH]})
     except Refusal as refusal:
-        if refusal.code != "not_a_guest":
-            raise
-        return False
-    return True
+        return refusal.detail
+    return ""

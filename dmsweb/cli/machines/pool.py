@@ -83,7 +83,7 @@ def _build_machine_row(site: answers.PoolSite, machine: answers.PoolMachine) -> 
     gpus = (f"{kind['Free']} of {kind['Offered']} {kind['Name']}" for kind in machine["GPUs"])
     return [
         machine["Name"],
-        site["Name"] if site["DID"] else get_site_field(site) or "your site",
+        site["Name"] if site["DID"] or get_site_field(site) else "your site",
         get_state_label(machine["State"] if site["Current"] else _get_silent_state(site)),
         ", ".join(gpus),
         _format_free_of_offered(

@@ -17,7 +17,8 @@ from dmsweb.client.sites import survey
 from dmsweb.client.sites.offers import PLAN, build_size_ensemble
 from dmsweb.home import Home
 from node.actors.invocation import invoke
-from tests.support.joined_sites import run_joined_site
+from tests.support.friend_sites import run_joined_site
+from tests.support.guest_accounts import make_guest_account
 from tests.support.require import ROOT
 
 RUN = "run -d --name train --results out alpine"
@@ -149,6 +150,15 @@ def test_run_goes_to_its_unfinished_job_although_another_site_has_capacity(lapto
     assert not list_sites_with("/new", alice, bob)
 
 
+def test_script_goes_to_the_site_that_has_its_job(laptop, alice, bob):
+    Path("pyproject.toml").write_text("[project]\nname = 'model'\nversion = '1'\n")
+    Path("train.py").write_text("print(1)\n")
+    bob.previous = RUNNING_JOB
+    assert "bob, which has the earlier job" in laptop("run -d train.py", 125).err
+    asked, submitted = bob.list_requests("/new/previous")
+    assert asked == submitted
+
+
 def test_run_stays_with_its_project_and_names_that_site_when_it_is_off(laptop, alice, bob):
     laptop("run -d --on bob alpine")
     assert "bob, which has the project" in laptop("run -d alpine").err
@@ -181,7 +191,9 @@ def test_site_that_is_not_chosen_learns_no_command_or_variable(laptop, bob):
 
 
 @pytest.mark.django_db
-def test_site_plans_the_size_of_work_like_the_work_itself(people):
+@pytest.mark.parametrize("is_guest", [False, True])
+def test_site_plans_the_size_of_work_like_the_work_itself(people, is_guest):
+    identity = make_guest_account() if is_guest else people.identity("alice")
     task = SingleTask(
         executor="docker",
         image="busybox",
@@ -194,9 +206,7 @@ def test_site_plans_the_size_of_work_like_the_work_itself(people):
     )
     text = render_ensemble(task)
     whole, size = (
-        invoke(
-            identity=people.identity("alice"), path=PLAN, payload={"Ensemble": ensemble}, source="rest"
-        ).wire()
+        invoke(identity=identity, path=PLAN, payload={"Ensemble": ensemble}, source="rest").wire()
         for ensemble in (text, build_size_ensemble(parse_ensemble(text).require_ensemble()))
     )
     assert size["totals"]["needed"] == whole["totals"]["needed"]
@@ -293,7 +303,7 @@ def test_logout_neither_guesses_nor_leaves_unasked(laptop, home, bob):
     assert "last computer" in laptop("site logout bob", 1).err
     assert len(list_joined_sites(home)) == 2
     bob.is_off = True
-    assert "ask its owner" in laptop("site logout bob").out
+    assert "ask its owner" in laptop("site logout bob").err
     assert len(list_joined_sites(home)) == 1
 
 

@@ -77,7 +77,7 @@ class FriendSite(ThreadingHTTPServer):
                     "EnsembleID": self.add_deployment(json.loads(fields["Ensemble"])["metadata"]["name"])
                 }
             case ["dms", "computer", "list"]:
-                return 200, {"Computers": [{}] * self.computers}
+                return 200, {"Computers": [{"Guest": True}] * self.computers}
         return 200, {"release": get_release_version(), "Arrays": [], "Schedules": [], "items": [], "total": 0}
 
     def _plan(self, fields):
