@@ -149,6 +149,8 @@ def _start_machines(state: BedState, report: Callable[[str], None], *, offered: 
             report(f"{machine.name} is ready: {machine.url}")
         if state.transport == "libp2p":
             report(f"joining them to the shared pool of {first.name}; gossip introduces them to each other")
+            # A site is ready before its libp2p host, and `join` does not wait long for that.
+            list(pool.map(peers.wait_for_multiaddr, others))
             list(pool.map(lambda machine: peers.join(first, machine, is_shared=True), others))
             peers.wait_for_discovery(plan.sites)
             list(pool.map(peers.accept_all_sites, plan.sites))
