@@ -30,7 +30,8 @@ from node.actors import invocation
 from node.actors.registry import REGISTRY
 from node.models import Image, Node, Peer
 from node.volumes.services import record_volume_mount
-from tests.support.deployments import factories, fake_orchestrator
+from tests.support.deployments import factories
+from tests.support.deployments.fake_orchestrator import FakeOrchestrator
 from tests.support.guest_accounts import make_guest_account
 from tests.support.node.messaging import Sender
 from tests.support.web.access_matrix import AccessScene, build_path, list_routes, roll_back_changes
@@ -43,7 +44,8 @@ NOWHERE = "nosuchname"
 # Fields of requests and queries that name a machine, a site or a person.
 PLACE_FIELDS = ("Node", "On", "Site")
 PERSON_FIELDS = ("Owner", "Identity", "User", "Team")
-SMALL_JOB = factories.make_ensemble({"work": factories.make_allocation()})
+SMALL = {"cpu": {"cores": 0.1}, "ram": {"size": "64MiB"}, "disk": {"size": "1GiB"}}
+SMALL_JOB = factories.make_ensemble({"work": factories.make_allocation(resources=SMALL)})
 
 
 @dataclass(frozen=True)
@@ -94,8 +96,7 @@ class GuestScene:
 
     def _give_work(self, owner: Identity, name: str) -> Belongings:
         now, node = timezone.now(), self.node
-        small = {"cpu": {"cores": 0.1}, "ram": {"size": "64MiB"}, "disk": {"size": "1GiB"}}
-        service = factories.make_allocation("service", volumes=[f"{name}:/data"], resources=small)
+        service = factories.make_allocation("service", volumes=[f"{name}:/data"], resources=SMALL)
         tree = factories.make_ensemble({"hello": service}, metadata={"name": name})
         deployment = factories.submit_ensemble(node, owner, tree)
         deployment_advance(deployment.pk)
@@ -126,7 +127,9 @@ class GuestScene:
     def _add_other_sites(self) -> None:
         guest_site = ensure_peer_identity(Sender().did, lambda did: f"{MARK}-site")
         Peer.objects.create(did=guest_site.did, name=guest_site.name)
-        job = fake_orchestrator.commit(guest_site, self.node, SMALL_JOB)
+        orchestrator = FakeOrchestrator(guest_site, self.node, SMALL_JOB)
+        orchestrator.hold("work")
+        job = orchestrator.job
         self.others.append(Belongings(guest_site, job.name, job, AccessScene(job, str(self.node.pk))))
         partner = ensure_peer_identity(Sender().did, lambda did: f"{MARK}-partner")
         self.partner = Peer.objects.create(did=partner.did, name=partner.name)

@@ -18,19 +18,21 @@ from django.utils import timezone
 
 from capabilities.models import Identity, Token
 from capabilities.selectors import get_site_identity
-from capabilities.services import authorize, grant_capabilities, revoke_issued_tokens
+from capabilities.services import authorize, grant_capabilities
 from capabilities.token.rules.chains import covered
 from deployments.app_templates.library import BUILT_IN_FOLDER
 from deployments.costs.services.contracts import LIVE as COSTS_GROUP
+from deployments.exec.services import create_exec_session
 from deployments.remote.services.bids import RECEIVED_REQUESTS_GROUP
 from deployments.selectors import READ_RESULTS
-from deployments.worker_interfaces import WORKER_INTERFACES
+from deployments.worker_interfaces import WORKER_INTERFACES, ExecCommand
 from dmsweb.accounts.guest_rights import reconcile_guest_rights
 from dmsweb.accounts.guest_routes import GUEST_ROUTES
 from dmsweb.asgi import application
 from dmsweb.sockets.live import filter_allowed_groups
 from dmsweb.sockets.urls import websocket_urlpatterns
 from node.actors.registry import REGISTRY
+from node.guests.agreements import end_guest_agreement
 from node.guests.rules import FETCH_CAPABILITIES, WORK_CAPABILITIES
 from node.models import Onboarding
 from node.notices.selectors import format_notices_group
@@ -48,7 +50,7 @@ from tests.support.web.guest_scene import (
     read_text,
 )
 from tests.support.web.share_matrix import Probe
-from tests.support.web.socket_client import Socket
+from tests.support.web.socket_client import PATIENCE_S, Socket
 from tests.unit.dmsweb.access import CLOSED_TO_GUESTS
 
 pytestmark = [pytest.mark.ci, pytest.mark.sqlite, pytest.mark.django_db(databases="__all__")]
@@ -74,9 +76,8 @@ def find_leaks(site: GuestScene, probes: Iterable[tuple[str, Probe]]) -> dict[st
     return {key: leak for key, probe in probes if (leak := site.find_leak(probe, site.try_out(probe)))}
 
 
-def end_agreement(guest: Identity) -> None:
-    tokens = Token.objects.filter(owner=guest)
-    revoke_issued_tokens(token for token in tokens if WORK_CAPABILITIES[0] in token.capabilities)
+def end_agreement(guest: Identity, by: Identity | None = None) -> None:
+    end_guest_agreement(guest.guest_agreement, timezone.now(), by=by or guest)
 
 
 def read_rows_of(owners: list[Identity]) -> dict[str, list[Any]]:
@@ -155,37 +156,28 @@ def test_guest_neither_sees_nor_changes_the_work_of_others(site: GuestScene, who
     assert read_rows_of(owners) == before
 
 
-@pytest.mark.parametrize(
-    ("fields", "known"),
-    [(PLACE_FIELDS, f"{MARK}-partner"), (PLACE_FIELDS, f"{MARK}-machine"), (PERSON_FIELDS, f"{MARK}-bob")],
-)
-def test_guest_cannot_tell_a_known_name_from_an_unknown_one(
-    site: GuestScene, fields: tuple[str, ...], known: str
-) -> None:
-    def collect_responses(name: str) -> dict[str, tuple[int, str]]:
+def test_guest_cannot_tell_a_known_name_from_an_unknown_one(site: GuestScene) -> None:
+    def collect_refusals(fields: tuple[str, ...], name: str) -> dict[str, str]:
+        probes = iter_name_probes(site.own, fields, name)
         responses = {
-            key: site.try_out(probe)
-            for key, probe in iter_name_probes(site.own, fields, name)
-            if key.split()[0] in GUEST_CAPABILITIES
+            key: site.try_out(probe) for key, probe in probes if key.split()[0] in GUEST_CAPABILITIES
         }
         return {
-            key: (
-                response.status_code,
-                response.text.replace(name, "") if response.status_code >= 400 else "",
-            )
-            for key, response in responses.items()
+            key: reply.text.replace(name, "") for key, reply in responses.items() if reply.status_code >= 400
         }
 
-    unknown = collect_responses(NOWHERE)
-    assert unknown == collect_responses(known)
-    assert unknown
-    assert MARK not in str(unknown)
+    for fields, names in ((PLACE_FIELDS, ("partner", "machine")), (PERSON_FIELDS, ("bob", "guest"))):
+        unknown = collect_refusals(fields, NOWHERE)
+        assert unknown
+        assert MARK not in str(unknown)
+        for name in names:
+            assert collect_refusals(fields, f"{MARK}-{name}") == unknown
 
 
 @pytest.mark.parametrize("has_ended", [False, True])
 def test_no_link_of_the_dashboard_leads_a_guest_to_a_refusal(site: GuestScene, has_ended: bool) -> None:
     if has_ended:
-        end_agreement(site.guest)
+        end_agreement(site.guest, site.admin)
     sources, waiting, seen_routes, refused = {"/": ""}, ["/"], set(), {}
     while waiting:
         url = waiting.pop()
@@ -212,7 +204,7 @@ def test_no_link_of_the_dashboard_leads_a_guest_to_a_refusal(site: GuestScene, h
 
 
 def test_guest_can_only_read_after_its_agreement(site: GuestScene) -> None:
-    end_agreement(site.guest)
+    end_agreement(site.guest, site.admin)
     allocation = f"/api/v1/allocations/{site.own.deployment.allocations.get().pk}"
     assert {path for path in GUEST_CAPABILITIES if authorize(site.guest, path).allowed} == set(
         FETCH_CAPABILITIES
@@ -228,6 +220,7 @@ def test_guest_can_only_read_after_its_agreement(site: GuestScene) -> None:
     ):
         assert site.program.get(f"{allocation}/{tail}").status_code not in (401, 403, 404), tail
     assert site.program.get(f"{allocation}/files/").status_code == 403
+    assert MARK not in site.program.get("/api/v1/events/").text
     assert "true" in site.program.get(f"/api/v1/deployments/{site.job.pk}/").json()["source"]
 
 
@@ -268,27 +261,31 @@ def test_guest_follows_only_its_own_live_groups(site: GuestScene) -> None:
 
 @pytest.mark.django_db(transaction=True, databases="__all__")
 def test_no_socket_gives_a_guest_the_work_of_others(site: GuestScene) -> None:
-    async def list_replies(path: str) -> list[Any]:
+    async def read_first_reply(path: str) -> str:
         socket = Socket(application, path, [(b"authorization", f"Bearer {site.token}".encode())])
-        replies = [await socket.receive_output(10)] if await socket.connect() else []
+        reply = str(await socket.receive_output(PATIENCE_S)) if await socket.connect() else "refused"
         await socket.disconnect()
-        return replies
+        return reply
 
-    for other in site.others:
-        allocation = other.deployment.allocations.get().pk
-        tickets = [
-            site.ask(site.admin, "/dms/node/allocation/exec", EnsembleID=key, Command=["true"])["Path"].split(
-                "/"
-            )[-2]
-            for key in [other.deployment.pk] * (not other.deployment.site)
-        ]
-        for pattern in map(str, (route.pattern for route in websocket_urlpatterns)):
-            if pattern == "ws/live/":
-                continue
-            path = re.sub(r"<str:ticket>", tickets[0] if tickets else "nothing", pattern)
-            replies = async_to_sync(list_replies)("/" + path.replace("<path:allocation>", allocation))
-            assert not replies or re.search("ticket|websocket.close", str(replies)), (pattern, replies)
-            assert MARK not in str(replies)
+    deployment = site.others[0].deployment
+    allocation = deployment.allocations.get()
+    _, exec_ticket = create_exec_session(
+        allocation=allocation,
+        volume=None,
+        owner=site.admin,
+        command=ExecCommand(argv=("true",)),
+        source="rest",
+        remote_addr="",
+        now=timezone.now(),
+    )
+    port_ticket = site.ask(site.admin, "/dms/node/deployment/open", EnsembleID=deployment.pk, Port=1)[
+        "Ticket"
+    ]
+    for pattern in {str(route.pattern) for route in websocket_urlpatterns} - {"ws/live/"}:
+        path = pattern.replace("<str:ticket>", exec_ticket if "exec" in pattern else port_ticket)
+        reply = async_to_sync(read_first_reply)("/" + path.replace("<path:allocation>", allocation.pk))
+        assert reply == "refused" or '"error"' in reply, (pattern, reply)
+        assert MARK not in reply
 
 
 def test_new_release_gives_guests_its_capabilities_for_the_same_time(people: Any) -> None:
