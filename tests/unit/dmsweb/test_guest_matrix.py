@@ -5,6 +5,7 @@ import re
 from collections.abc import Iterable
 from datetime import timedelta
 from html import unescape
+from pprint import pformat
 from typing import Any
 
 import pytest
@@ -13,7 +14,7 @@ from django.apps import apps
 from django.conf import settings
 from django.core.cache import cache
 from django.test import Client
-from django.urls import get_resolver, resolve
+from django.urls import get_resolver, is_valid_path, resolve
 from django.utils import timezone
 
 from capabilities.models import Identity, Token
@@ -69,7 +70,10 @@ def site(people: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCapture
 
 
 def is_open(key: str, probe: Probe) -> bool:
-    return key in GUEST_CAPABILITIES if key.startswith("/") else resolve(probe.path).view_name in GUEST_ROUTES
+    """Say whether the behavior or route of a probe is meant for guests."""
+    if key.startswith("/"):
+        return key in GUEST_CAPABILITIES
+    return bool(match := is_valid_path(probe.path)) and match.view_name in GUEST_ROUTES
 
 
 def find_leaks(site: GuestScene, probes: Iterable[tuple[str, Probe]]) -> dict[str, str]:
@@ -116,7 +120,7 @@ def test_guest_is_refused_wherever_guests_are_not_named(site: GuestScene) -> Non
             reached[key] = response.status_code
         elif leak := site.find_leak(probe, response):
             reached[key] = leak
-    assert reached == {}
+    assert not reached, pformat(reached)
     assert site.browser.get("/admin/").status_code == 403
 
 
@@ -126,8 +130,10 @@ def test_guest_finds_nothing_of_others_around_its_own_work(site: GuestScene) -> 
     ]
     for path in ("/search/?q=for", "/usage/?by=site&period=month", f"/deployments/{site.job.pk}/details/"):
         probes.append((path, Probe("GET", path, {}, names=False)))
+    probes.append(("costs", Probe("GET", "/costs/", {"site": site.partner.did}, names=False)))
     probes.append(("events", Probe("GET", f"/api/v1/deployments/{site.job.pk}/events/", {}, names=False)))
-    assert find_leaks(site, probes) == {}
+    leaks = find_leaks(site, probes)
+    assert not leaks, pformat(leaks)
     # The search would have found them.
     listing = Probe("GET", "/deployments/", {}, names=False)
     admin = Client()
@@ -135,9 +141,9 @@ def test_guest_finds_nothing_of_others_around_its_own_work(site: GuestScene) -> 
     assert site.find_leak(listing, site.try_out(listing, admin))
 
 
-@pytest.mark.parametrize("whose", ["administrator", "person", "guest account", "guest site"])
-def test_guest_neither_sees_nor_changes_the_work_of_others(site: GuestScene, whose: str) -> None:
-    other = site.others[["administrator", "person", "guest account", "guest site"].index(whose)]
+@pytest.mark.parametrize("kind", [Identity.Kind.USER, *Identity.GUEST_KINDS])
+def test_guest_neither_sees_nor_changes_the_work_of_others(site: GuestScene, kind: str) -> None:
+    other = next(things for things in site.others if things.owner.kind == kind)
     owners = [things.owner for things in site.others]
     before, leaks = read_rows_of(owners), {}
     for key, probe in (*iter_route_probes(other), *iter_behavior_probes(other)):
@@ -152,7 +158,7 @@ def test_guest_neither_sees_nor_changes_the_work_of_others(site: GuestScene, who
             and re.search(r"<(\w+:)?(pk|array|owner)>", key)
         ):
             leaks[key] = read_text(response)[:200]
-    assert leaks == {}
+    assert not leaks, pformat(leaks)
     assert read_rows_of(owners) == before
 
 
@@ -178,29 +184,28 @@ def test_guest_cannot_tell_a_known_name_from_an_unknown_one(site: GuestScene) ->
 def test_no_link_of_the_dashboard_leads_a_guest_to_a_refusal(site: GuestScene, has_ended: bool) -> None:
     if has_ended:
         end_agreement(site.guest, site.admin)
-    sources, waiting, seen_routes, refused = {"/": ""}, ["/"], set(), {}
+    sources, waiting, shown, refused = {"/": ""}, ["/"], set(), {}
     while waiting:
         url = waiting.pop()
-        path = url.partition("?")[0]
-        route = resolve(path).view_name
+        route = resolve(url.partition("?")[0]).view_name
+        # Each page is opened once, and those of deployments once more for the job.
+        page = (route, "/job/" in url or site.job.pk in url)
         if route not in GUEST_ROUTES | {"docs"}:
             refused[url] = sources[url]
-        elif (
-            visit := (route, "job" in path or site.job.pk in path)
-        ) not in seen_routes and route != "logout":
-            seen_routes.add(visit)
+        elif page not in shown and route != "logout":
             with roll_back_changes():
                 response = site.browser.get(url, headers={"accept": "text/html"})
             if response.status_code == 403:
                 refused[url] = sources[url]
-            links = [*LINK.findall(read_text(response)), response.get("Location", "")]
-            for link in map(unescape, links):
+            elif response.status_code != 302:
+                shown.add(page)
+            for link in map(unescape, [*LINK.findall(read_text(response)), response.get("Location", "")]):
                 if link.startswith("/") and not link.startswith(settings.STATIC_URL) and link not in sources:
                     sources[link] = url
                     waiting.append(link)
-    assert refused == {}
-    assert {("deployment-logs", False), ("deployment-details", True)} <= seen_routes
-    assert (("deployment-new", False) in seen_routes) is not has_ended
+    assert not refused, pformat(refused)
+    assert {("deployment-logs", False), ("deployment-details", True)} <= shown
+    assert (("deployment-new", False) in shown) is not has_ended
 
 
 def test_guest_can_only_read_after_its_agreement(site: GuestScene) -> None:
