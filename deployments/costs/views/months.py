@@ -125,7 +125,9 @@ def costs(request: HttpRequest) -> HttpResponseBase:
         "whole": response["Whole"],
         "is_guest": viewer.is_guest_account,
         "site": site,
-        "other": names.name(site) if site and (response["Whole"] or response["Sites"]) else "",
+        "other": names.name(site)
+        if site and (response["Whole"] or any(row["DID"] == site for row in response["Sites"]))
+        else "",
         "peer": peer,
         "closable": peer is not None
         and selectors.load_unbilled_charges(site)[1]

@@ -171,7 +171,9 @@ def iter_route_probes(things: Belongings) -> Iterator[tuple[str, Probe]]:
     """Yield a request for each method of each route, with the ids of this work."""
     for key, (method, _) in list_routes().items():
         route = key.removeprefix(f"{method}:")
-        path = build_path(things.scene, route).replace("/alice/", f"/{things.owner.name}/")
+        path = build_path(replace(things.scene, invitation="nothing"), route).replace(
+            "/alice/", f"/{things.owner.name}/"
+        )
         is_rest = route.startswith("api/") and method != "GET"
         selection = (
             {} if is_rest or method == "GET" else dict.fromkeys(("id", "deployment"), things.deployment.pk)

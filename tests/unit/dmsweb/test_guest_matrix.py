@@ -14,7 +14,7 @@ from django.apps import apps
 from django.conf import settings
 from django.core.cache import cache
 from django.test import Client
-from django.urls import get_resolver, is_valid_path, resolve
+from django.urls import get_resolver, resolve
 from django.utils import timezone
 
 from capabilities.models import Identity, Token
@@ -73,7 +73,7 @@ def is_open(key: str, probe: Probe) -> bool:
     """Say whether the behavior or route of a probe is meant for guests."""
     if key.startswith("/"):
         return key in GUEST_CAPABILITIES
-    return bool(match := is_valid_path(probe.path)) and match.view_name in GUEST_ROUTES
+    return resolve(probe.path).view_name in GUEST_ROUTES
 
 
 def find_leaks(site: GuestScene, probes: Iterable[tuple[str, Probe]]) -> dict[str, str]:
