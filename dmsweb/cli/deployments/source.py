@@ -15,7 +15,6 @@ from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployments.project_options import get_project_options
 from dmsweb.cli.files.folder_option import include_option
 from dmsweb.client import answers
-from dmsweb.client.submission import DeploymentOptions
 from dmsweb.client.uploads.compose import ComposeFiles
 from dmsweb.client.uploads.source import (
     finish_ensemble_text,
@@ -24,6 +23,7 @@ from dmsweb.client.uploads.source import (
 from dmsweb.client.uploads.uploads import Uploads
 lazy from dmsweb.client.sites.choice import choose_site_for_files
 lazy from dmsweb.client.sites.lookup import WorkKind
+lazy from dmsweb.client.submission import DeploymentOptions
 
 
 @dataclass(frozen=True, slots=True)
