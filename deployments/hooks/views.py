@@ -15,6 +15,7 @@ from deployments.hooks.rules import parse_hook_event
 from deployments.hooks.selectors import HOOK
 from deployments.hooks.services import accept_hook_call, get_hook_by_secret
 from deployments.pages.tabs.views import load_deployment_header, show_settings
+from node.guests.rules import TUNNEL_HOST
 from node.pages.requests import flash_refusals, invoke_as_user
 
 
@@ -58,5 +59,8 @@ def hook_set(request: HttpRequest, pk: str) -> HttpResponse:
         else:
             payload = {"ID": pk, "Pull": "pull" in request.POST, "Workflow": request.POST.get("workflow")}
             response = invoke_as_user(request, f"{HOOK}/{'renew' if act == 'renew' else 'new'}", payload)
-            return show_settings(head, request.build_absolute_uri(response["Site"] + response["Path"]))
+            address = request.build_absolute_uri(response["Site"] + response["Path"])
+            return show_settings(
+                head, address.removeprefix(f"http://{TUNNEL_HOST}")
+            )  # that host leads nowhere
     return redirect("deployment-settings", pk=pk)

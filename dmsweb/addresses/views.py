@@ -151,7 +151,7 @@ def _redirect_with_ticket(
     if host is None and address.domain:
         host = f"{address.domain}{split_host_header(request.get_host())[1]}"
     if host is None:
-        context = {"allocation": allocation, "port": port, "host": request.get_host()}
+        context = {"allocation": allocation, "port": port}
         return render(request, "addresses/no_address.html", context)
     ticket = issue_visit_ticket(
         address=address,

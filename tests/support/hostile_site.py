@@ -1,6 +1,5 @@
 """A joined site whose responses the test dictates, and a snapshot of the laptop's files."""
 
-import hashlib
 import json
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -14,7 +13,7 @@ from websockets.server import ServerProtocol
 from websockets.utils import accept_key
 
 from deployments.formats.archives import open_chunk_stream
-from deployments.formats.bundle import encode_chunk_frames
+from deployments.formats.bundle import compute_chunk_digest, encode_chunk_frames
 from deployments.results.rules.manifest import ManifestHeader
 from tests.support.scripted_site import JOB_ID, ScriptedSite
 from workers.transfers.frames import encode_transfer_frame, read_transfer_frame
@@ -52,7 +51,7 @@ class HostileSite:
         self, paths: Sequence[str], *, top: str = "/work", uploaded: Sequence[str] = ()
     ) -> None:
         """Serve programs as the results, whatever path is asked for. `A->B` is a link, and `.` a single file."""
-        digest, entries = hashlib.sha256(PLANTED).hexdigest(), {}
+        digest, entries = compute_chunk_digest(PLANTED), {}
         for path, is_link, target in (text.partition("->") for text in paths):
             entries |= {folder.parts: {"type": "folder", "mode": 0o755} for folder in Path(path).parents}
             file = {"type": "file", "mode": 0o755, "size": len(PLANTED), "parts": [digest]}

@@ -266,7 +266,8 @@ def test_compressed_response_cannot_fill_the_memory(laptop: Laptop, capsys, monk
 def test_response_of_another_shape_ends_in_a_message(
     laptop: Laptop, capsys, command, response, status
 ) -> None:
-    laptop.lender.respond("/deployments/train/", response, status=status)
+    for path in ("/deployments/train/", "/allocations/"):
+        laptop.lender.respond(path, response, status=status)
     laptop.lender.respond("/me/", {"release": 7})
     assert run(command.split()) == 1
     message = capsys.readouterr().err
