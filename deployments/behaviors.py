@@ -113,6 +113,7 @@ def deployment_new(call: Call, request: messages.NewDeploymentRequest) -> messag
         replace_same=request.replace,
         pull=request.pull,
         after=request.after,
+        checkpoints=request.checkpoints,
     )
     problems = list_submission_warnings(call.invoker, submitted, own_only=machines == Machines.OWN)
     warnings = [problem.document() for problem in (*problems, *requested.warnings)]

@@ -1,15 +1,16 @@
 """Requests and responses of the behaviors of deployments. Their members have the names that the original uses."""
 
 from datetime import datetime
-from typing import Any, Literal, TypedDict
+from typing import Annotated, Any, Literal, TypedDict
 
-from pydantic import Field, ValidationInfo, field_validator
+from pydantic import Field, StringConstraints, ValidationInfo, field_validator
 
 from capabilities.rules.times import parse_time_or_span
 from deployments.allocations.rules.usage import AllocationUsage
 from deployments.chains.rules import AFTER_MAX
 from deployments.ensemble.workload.model import GRACE_MAX_S
 from deployments.formats.answers import Doubt, NamedVolume, PublicPort, Reason
+from deployments.formats.entries import DIGEST
 from deployments.formats.manifest import Manifest
 from deployments.logs.rules.query import CONTEXT_MAX, PREVIOUS, SEARCH_MAX, LogQuery
 from deployments.quotas.rules import RUNTIME_MAX_S
@@ -122,6 +123,12 @@ class NewDeploymentRequest(Message):
     agreed: bool = Field(False, alias="Agreed", description=AGREED_HELP)
     after: list[After] = Field(
         default_factory=list, alias="After", max_length=AFTER_MAX, description=AFTER_HELP
+    )
+    checkpoints: dict[str, Annotated[str, StringConstraints(pattern=f"^{DIGEST.pattern}$")]] = Field(
+        default_factory=dict,
+        alias="Checkpoints",
+        description="By the name of a job: the results that it continues with, as the digest of a bundle that "
+        "`results/checkpoint/` of any site has named, and that you have uploaded.",
     )
 
 

@@ -61,6 +61,7 @@ from deployments.selectors import (
     select_related_version,
     tombstones_visible_to,
 )
+from deployments.uploads.checkpoint_api import CHECKPOINT_ACTIONS, CheckpointMixin
 from node.actors.rules.shapes import build_annotation_schema
 from node.machines.services.disk_usage import build_kept_size_expression
 from node.models import DOCUMENTS as NODE_DOCUMENTS
@@ -253,6 +254,7 @@ class AllocationViewSet(
     FilesMixin,
     NewestResultsMixin,
     IncrementalResultsMixin,
+    CheckpointMixin,
     viewsets.ReadOnlyModelViewSet[Allocation],
 ):
     """Allocations: the workloads of deployments."""
@@ -266,6 +268,7 @@ class AllocationViewSet(
         **dict.fromkeys(FILES_ACTIONS, EXEC),
         **dict.fromkeys(NEWEST_RESULTS_ACTIONS, READ_RESULTS),
         **dict.fromkeys(INCREMENTAL_RESULTS_ACTIONS, READ_RESULTS),
+        **dict.fromkeys(CHECKPOINT_ACTIONS, READ_RESULTS),
         "": "/dms/node/allocations/list",
     }
     verbs: ClassVar = {

@@ -190,7 +190,7 @@ class Deployment(StatedReason, Recorded):
         blank=True,
         editable=False,
         help_text=(
-            "For an array's task whose previous machine was lost: by allocation, the digest of the results "
+            "For a deployment that continues the work of another one: by allocation, the digest of the results "
             "to continue with."
         ),
     )

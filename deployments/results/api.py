@@ -1,5 +1,6 @@
 """The REST resources of results: their summary, and their download as a whole or only the missing chunks."""
 
+from collections.abc import Iterable
 from itertools import chain
 from typing import Any, TypedDict
 
@@ -231,7 +232,9 @@ class ManifestQuerySerializer(serializers.Serializer[None]):
 class ChunksQuerySerializer(serializers.Serializer[None]):
     """Some chunks of a version."""
 
-    version = serializers.RegexField(f"^{DIGEST}$", help_text="The version in the manifest's first line.")
+    version = serializers.RegexField(
+        f"^{DIGEST}$", help_text="The version that the manifest or the checkpoint names."
+    )
     chunks = serializers.RegexField(
         f"^{DIGEST}(,{DIGEST}){{0,{CHUNKS_PER_DOWNLOAD_MAX - 1}}}$",
         help_text=f"Up to {CHUNKS_PER_DOWNLOAD_MAX} digests, separated by commas.",
@@ -253,6 +256,12 @@ class FetchedResultsSerializer(serializers.Serializer[dict[str, bool]]):
     """Whether a client has a whole version of results."""
 
     is_complete = serializers.BooleanField(help_text="The paths have every file that the job wrote.")
+
+
+def send_chunks(request: Request, allocation: Allocation, chunks: Iterable[bytes]) -> HttpResponseBase:
+    """Return the download of chunks, each after its length."""
+    frames = chain.from_iterable((encode_length_prefix(data), data) for data in chunks)
+    return build_checked_stream(allocation, get_caller_identity(request), frames, "application/octet-stream")
 
 
 def _validate(serializer: serializers.Serializer[Any]) -> dict[str, Any]:
@@ -304,10 +313,7 @@ class IncrementalResultsMixin:
                 raise Refusal(
                     "not_found", f"the chunk {digest[:16]} does not belong to these results", status=404
                 )
-        frames = chain.from_iterable((encode_length_prefix(data), data) for data in map(store.read, digests))
-        return build_checked_stream(
-            allocation, get_caller_identity(request), frames, "application/octet-stream"
-        )
+        return send_chunks(request, allocation, map(store.read, digests))
 
     @extend_schema(request=FetchedPathsSerializer, responses=FetchedResultsSerializer)
     @action(detail=True, methods=["post"], url_path="results/fetched", filterset_fields=(), search_fields=())

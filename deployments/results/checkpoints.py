@@ -134,6 +134,8 @@ def build_incomplete_results_refusal(instance: Allocation, reason: str) -> Refus
 
 def discard_results(instances: QuerySet[Allocation]) -> None:
     """Let the next attempts, also those of successors, start empty. The results can still be downloaded."""
+    given = Deployment.objects.filter(pk__in=instances.values("deployment"), first_checkpoints__isnull=False)
+    given.update(first_checkpoints=None)
     instances.update(results_since=F("attempt") + 1, checkpoint=None, **NOT_DUE)
 
 

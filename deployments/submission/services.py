@@ -66,7 +66,7 @@ from deployments.submission.submitted_file import (
     parse_submitted_file,
 )
 from deployments.submission.version_changes import resolve_image_tags
-from deployments.uploads.services import require_uploaded_bundles
+from deployments.uploads.services import require_uploaded_bundles, require_uploaded_checkpoints
 from deployments.versions.services import create_version, schedule_running_hours
 from deployments.volumes.checks import read_versions, require_external_volumes, require_no_new_network_shares
 from deployments.volumes.descriptions import describe_volumes
@@ -123,6 +123,7 @@ def submit_deployment(
     machines: Machines = Machines.ANY,
     series: str = "",
     after: Sequence[After] = (),
+    checkpoints: Mapping[str, str] | None = None,
     wake_engine: bool = True,
 ) -> Deployment:
     """Store a deployment and enqueue its first engine pass. Raise Refusal, with all reasons, if it can never run.
@@ -131,6 +132,7 @@ def submit_deployment(
     `pull`: use the images that the tags currently point to in their registries.
     `series`: the array or schedule that this run belongs to; see `Deployment.series`.
     `after`: wait for these deployments or arrays to end, and then join the queue.
+    `checkpoints`: by allocation, the uploaded version of results that it continues with.
     `wake_engine`: if false, the caller enqueues the first pass, for several deployments at once.
     """
     require_free_disk()
@@ -140,6 +142,7 @@ def submit_deployment(
     name_owners = resolve_name_owners(owner, config, submitted.name_owners)
     config, default_notices = apply_site_defaults(owner, config, name_owners)
     require_deployable(owner, node, config, name_owners)
+    require_uploaded_checkpoints(owner, config, checkpoints or {})
     if pull:
         # This contacts registries, so it must stay outside the transaction.
         config = resolve_image_tags(owner, config)
@@ -205,6 +208,7 @@ def submit_deployment(
             name=deployment_name,
             name_owners=name_owners.document(),
             series=series,
+            first_checkpoints=dict(checkpoints) if checkpoints else None,
             metadata=dict(config.metadata),
             only_tasks=all(spec.type == AllocationType.TASK for spec in config.allocations.values()),
             demand=demand.document(),

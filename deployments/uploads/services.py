@@ -1,7 +1,7 @@
 """Checks of the uploaded files that deployments use."""
 
 import posixpath
-from collections.abc import Container
+from collections.abc import Container, Mapping
 
 from django.db.models import Q, QuerySet, Sum
 
@@ -196,6 +196,19 @@ def require_uploaded_bundles(
             credentials = locate_bundle_store(owner, digest).read_bundle(digest).credentials
             remedy = "leave them out of the archive"
             refuse_credentials(f"allocations.{name}: the upload has", credentials, remedy=remedy)
+
+
+def require_uploaded_checkpoints(owner: Identity, ensemble: Ensemble, checkpoints: Mapping[str, str]) -> None:
+    """Raise Refusal unless each allocation can continue with results, and its owner has uploaded these."""
+    for name, digest in checkpoints.items():
+        if name not in ensemble.allocations or not ensemble.allocations[name].keeps_results:
+            raise Refusal(
+                "invalid_request", f"Checkpoints: {name[:80]} is no job that continues with its results"
+            )
+        if not get_upload_store(owner).has_bundle(digest):
+            raise Refusal(
+                "files_missing", f"Checkpoints: the files {digest[:16]} are not on this site", status=409
+            )
 
 
 def list_file_digests_in_use(*, with_results: bool = True) -> set[str]:

@@ -296,7 +296,8 @@ GROUPS: dict[str, list[Variable]] = {
         V("DMS_FILES_OF_OWNER_MAX_BYTES", "The total size of one owner's uploads on a node."),
         V(
             "DMS_RESULTS_COPY_S",
-            "The time between two [copies](../jobs/files-and-results.md#copies-of-a-running-jobs-results) of results.",
+            "The time between two [copies](../jobs/files-and-results.md#copies-of-a-running-jobs-results) of results. "
+            "A laptop reads it for its own copies.",
         ),
         V(
             "DMS_RESULTS_KEPT_MAX_BYTES",

@@ -40,6 +40,7 @@ _RESOURCES: Final = """
 
     allocation-list allocation-detail allocation-attempts allocation-content allocation-files allocation-logs
     allocation-newest-results allocation-newest-results-content allocation-restart allocation-results
+    allocation-results-checkpoint allocation-results-checkpoint-chunks
     allocation-results-chunks allocation-results-copy allocation-results-copy-content allocation-results-fetched
     allocation-results-manifest allocation-results-metrics allocation-samples allocation-stop allocation-use
 

@@ -93,6 +93,7 @@ RULES: Final = (
         "restic's cache, and the files that a backup or a restore test is working on", ("work/backups",)
     ),
     ExclusionRule("the list of results that this computer has downloaded", ("downloads.sqlite3*",)),
+    ExclusionRule("this computer's copies of the results of jobs at joined sites", ("checkpoints",)),
     ExclusionRule("the hashes of the folders that this computer has uploaded", ("hashes",)),
     ExclusionRule("logs of the site's processes", ("log",)),
     ExclusionRule("the state of the running site, with the ports that it remembers", ("run",)),

@@ -306,7 +306,8 @@ class Client:
                 previous.continue_with(submitter, request)
                 work = Job(session, previous.id, past_attempts=previous.attempts)
             else:
-                work = self._submit_job(submitter, request)
+                with prepared.replace_earlier_job(session):
+                    work = self._submit_job(submitter, request)
             prepared.finish_submission(session, work.id)
         return work
 

@@ -4,8 +4,9 @@ import base64
 import io
 import os
 import re
+import time
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -18,9 +19,16 @@ from capabilities.rules.variables import drop_variables
 from deployments.compose.file_names import DOTENV
 from deployments.ensemble.job_defaults import RUN_FOLDER
 from dmsweb.client import answers
+from dmsweb.client.checkpoints.unfinished_jobs import (
+    UnfinishedJob,
+    delete_old_checkpoints,
+    forget_earlier_jobs,
+    record_unfinished_job,
+)
 from dmsweb.client.errors import InvalidArgument
 from dmsweb.client.history.database import open_history
 from dmsweb.client.history.jobs import JobRecord, save_job
+from dmsweb.client.history.replaced_jobs import record_replacement
 from dmsweb.client.rerun.changed_files import describe_earlier_results
 from dmsweb.client.rerun.previous_job import (
     PreviousJob,
@@ -32,11 +40,13 @@ from dmsweb.client.rerun.previous_job import (
     find_job_to_continue,
     lock_command,
 )
+from dmsweb.client.rerun.takeover import Takeover, plan_takeover
 from dmsweb.client.results.mapping import ResultMapping
+from dmsweb.client.saved_login import SavedLogin
 from dmsweb.client.scripts.script_run import ScriptRun
 from dmsweb.client.scripts.submission import Kind, ScriptSubmission
 from dmsweb.client.selection.upload import SelectedUpload, UploadOptions
-from dmsweb.client.session import SiteSession
+from dmsweb.client.session import SiteSession, find_joined_site
 from dmsweb.client.single_task import (
     SingleTask,
     render_ensemble,
@@ -84,6 +94,8 @@ class Rerun:
     resume: bool
     has_predecessors: bool
     array_fields: Mapping[str, object] | None = None
+    # The person has agreed in advance to replace a job whose site is off.
+    may_take_over: bool = False
 
     @property
     def kind(self) -> Kind:
@@ -105,6 +117,15 @@ class PreparedTask:
     machines: str = ""
     # An equal command waits for it.
     lock: ExitStack = field(default_factory=ExitStack)
+    # What to remember about a job at a joined site, except for its id.
+    unfinished: UnfinishedJob | None = None
+    takeover: Takeover | None = None
+
+    def replace_earlier_job(self, session: SiteSession) -> AbstractContextManager[None]:
+        """Return the block in which a new job is submitted. Unless that fails, the job before it is given up."""
+        if self.takeover is None:
+            return nullcontext()
+        return record_replacement(session.home, self.takeover.job.id, self.takeover.job.site_url)
 
     def finish_submission(self, session: SiteSession, job_id: str) -> None:
         """Remember the job or array that the site has accepted, and let an equal command go on."""
@@ -112,11 +133,24 @@ class PreparedTask:
             if self.record:
                 with open_history(session.home, session.output) as history:
                     save_job(history, job_id, self.record)
+            if self.unfinished:
+                self._record_unfinished_job(session, replace(self.unfinished, id=job_id))
 
-    def build_request(self) -> dict[str, str]:
+    def _record_unfinished_job(self, session: SiteSession, job: UnfinishedJob) -> None:
+        try:
+            record_unfinished_job(session.home, job)
+            if self.takeover:
+                self.takeover.hand_over(session.home, job)
+        except OSError as error:  # the job runs already
+            session.output.log(f"this computer cannot keep a copy of the job's results: {error}")
+        forget_earlier_jobs(session.home, job)
+        delete_old_checkpoints(session.home)
+
+    def build_request(self) -> dict[str, object]:
         """Return its fields of the request for a new deployment or array."""
         fields = {"Ensemble": self.ensemble, "Continues": self.previous_array_id, "Machines": self.machines}
-        return {name: value for name, value in fields.items() if value}
+        request: dict[str, object] = {name: value for name, value in fields.items() if value}
+        return request | (self.takeover.build_request() if self.takeover else {})
 
     def explain_failure(self, output: str) -> list[str]:
         """Return hints for the job that has failed with this output."""
@@ -147,10 +181,17 @@ def prepare_task(
 
     with ExitStack() as lock:
         earlier = _EarlierWork()
+        unfinished: UnfinishedJob | None = None
+        takeover: Takeover | None = None
         if rerun and can_continue_task(task, inputs, identity):
             task = replace(task, metadata=identity.build_metadata())
             lock.push(lock_command(session, identity.key))
             earlier = _find_work_to_continue(session, identity, task, rerun)
+            if not identity.is_array and (site := find_joined_site(session)):
+                unfinished = _describe_unfinished_job(site, identity, inputs)
+                ask = (lambda question: True) if rerun.may_take_over else submitter.ask
+                if takeover := plan_takeover(session, site, identity, task, resume=rerun.resume, ask=ask):
+                    earlier = earlier._replace(job=None)  # this site's job is older than the replaced one
 
         upload: SelectedUpload | RepositoryUpload | None = None
         record, machines = None, ""
@@ -163,6 +204,7 @@ def prepare_task(
                 previous=earlier.job,
                 kind=rerun.kind if rerun else Kind.SCHEDULE,
                 resume=rerun is None or rerun.resume,
+                replaced_id=takeover.job.id if takeover and rerun and rerun.resume else "",
             )
             task, upload, record = submission.prepare(task, selection, inputs.mappings)
             machines = submission.choose_machines(record)
@@ -183,8 +225,19 @@ def prepare_task(
         ensemble = (
             render_ensemble(task) if upload is None else upload_task_folder(session, task, upload, disk=disk)
         )
+        if takeover:
+            takeover.upload_checkpoint(session)
         return PreparedTask(
-            ensemble, script, selected, earlier.job, earlier.array_id, record, machines, lock.pop_all()
+            ensemble=ensemble,
+            script=script,
+            upload=selected,
+            previous=earlier.job,
+            previous_array_id=earlier.array_id,
+            record=record,
+            machines=machines,
+            lock=lock.pop_all(),
+            unfinished=unfinished,
+            takeover=takeover,
         )
 
 
@@ -207,6 +260,17 @@ def can_continue_task(task: SingleTask, inputs: TaskInputs, identity: RunIdentit
     """Say whether the same command continues this work: a script, or a named job with results."""
     has_results = bool(task.results or task.has_upload) and not task.sleep_after
     return bool(inputs.script) or (identity.is_name_chosen and has_results)
+
+
+def _describe_unfinished_job(site: SavedLogin, identity: RunIdentity, inputs: TaskInputs) -> UnfinishedJob:
+    return UnfinishedJob(
+        id="",
+        command_key=identity.key,
+        site_url=site.url,
+        site_name=site.name,
+        result_paths=[mapping.path for mapping in inputs.mappings],
+        submitted_at=time.time(),
+    )
 
 
 def _complete_task(

@@ -40,6 +40,7 @@ from dmsweb.client.connections import (
     translate_http_error,
 )
 from dmsweb.client.errors import SiteRefusal
+from dmsweb.client.history.replaced_jobs import stop_replaced_jobs
 from dmsweb.client.retry import GATEWAY_STATUSES, is_response_lost, repeat_keyed_request, retry_lost_response
 from dmsweb.client.saved_login import AGENT_SCHEME, find_login
 from dmsweb.client.time_limit import send_within_limit
@@ -74,6 +75,8 @@ class Transport:
     _pools: dict[tuple[int, str], PoolManager] = field(default_factory=dict, repr=False, compare=False)
     # Whether the last response of the site announced Idempotency-Key; None before the first one.
     _honours_keys: bool | None = field(default=None, repr=False)
+    # Whether the site has answered since the start, or since its last outage.
+    _is_in_contact: bool = field(default=False, repr=False, compare=False)
 
     def __reduce__(self) -> tuple[type[Transport], tuple[object, ...]]:
         """Leave the connections out of a pickle or a copy."""
@@ -190,6 +193,7 @@ class Transport:
     def reconnect(self) -> None:
         """Drop the idle connections, which may be dead. The site of this machine may come back on another port."""
         self.close()
+        self._is_in_contact = False
         if self.local and (urls := list_site_urls(self.home)):
             self.url = urls[0]
 
@@ -405,7 +409,14 @@ class Transport:
             response.close()
             detail = f"{self.url} redirects to {location.partition('?')[0]!r}"
             raise Refusal("not_a_site", detail, hint="check the address and its scheme (http or https)")
+        if not (self._is_in_contact or self.local):
+            self._is_in_contact = True
+            stop_replaced_jobs(self.home, self.url, self._stop_job)
         return response
+
+    def _stop_job(self, job_id: str) -> None:
+        # Without the repeats of `call`, for which the command that has made the contact would have to wait.
+        self.send("POST", "/dms/node/deployment/shutdown", json={"ID": job_id}, timeout_s=CONNECT_TIMEOUT_S)
 
     def _translate_error_response(self, response: BaseHTTPResponse) -> Refusal:
         refusal = _parse_refusal(response)

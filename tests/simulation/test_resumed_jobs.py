@@ -11,13 +11,17 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.models import ResultsVersion
+from deployments.models import Deployment, ResultsVersion
+from deployments.uploads.services import get_upload_store
+from dmsweb.accounts.models import User
 from tests.support.archives import make_archive
+from tests.support.results import read_files
 from tests.support.resumed_jobs import limit_results
 from tests.support.simulation.ensembles import make_job
+from tests.support.simulation.site import ADMIN
 from workers.logs.storage import RESULTS_ARCHIVE, get_attempt_folder
 from workers.results.remote import AllocationResults
-from workers.results.store import ResultsStore
+from workers.results.store import ResultsStore, open_version
 from workers.uploads import inputs
 from workers.uploads.fetcher import BundleFetcher
 
@@ -67,6 +71,50 @@ def job(home):
     """A job that has crashed after one epoch."""
     wait_for_attempt(job := home.deploy(make_training()))
     return job
+
+
+def upload_checkpoint(job, site):
+    """Give another site the results of a job, as its owner's laptop does. Return their digest."""
+    with job.site:
+        version = ResultsVersion.objects.get()
+        files = ResultsStore.for_job(version.allocation).list_bundle_files(version.digest)
+        chunks = [file.read_bytes() for file in files[:-1]]
+    with site:
+        get_upload_store(User.objects.get(username=ADMIN).identity).add_all(chunks)
+    site.invoke("/dms/node/deployment/files/complete", Bundle=version.digest)
+    return version.digest
+
+
+def test_new_job_continues_with_an_uploaded_checkpoint_until_it_starts_over(world, home):
+    wait_for_attempt(first := home.deploy(make_training("large")))
+    other = world.add_site("other")
+    job = other.deploy(make_training(), Checkpoints={"main": upload_checkpoint(first, other)})
+    instance = wait_for_attempt(job)
+
+    assert read_last_output(job) == "found 1"
+    with other:
+        files = read_files(open_version(instance.results_versions.get()))
+    assert files == {"/out/epochs": b"xx", "/out/large": bytes(2_000_000)}
+
+    job.start(Resume=False)
+    wait_for_attempt(job)
+    assert read_last_output(job) == "found 0"
+    with other:
+        assert Deployment.objects.get().first_checkpoints is None
+
+
+@pytest.mark.parametrize(
+    ("name", "results", "code"),
+    [
+        ("main", ["/out"], "files_missing"),
+        ("other", ["/out"], "invalid_request"),
+        ("main", [], "invalid_request"),
+    ],
+)
+def test_checkpoint_needs_an_upload_and_a_job_with_results(home, name, results, code):
+    with pytest.raises(Refusal) as refusal:
+        home.deploy(make_training(results=results), Checkpoints={name: "0" * 64})
+    assert refusal.value.code == code
 
 
 def test_results_of_crashes_stay_until_they_are_fetched(world, home, job):

@@ -28,8 +28,8 @@ class ScriptedSite(ThreadingHTTPServer):
     to the requests for its path.
     """
 
-    def __init__(self) -> None:
-        super().__init__(("127.0.0.1", 0), _Handler)
+    def __init__(self, handler: type[ScriptedHandler] | None = None) -> None:
+        super().__init__(("127.0.0.1", 0), handler or ScriptedHandler)
         self.url = f"http://127.0.0.1:{self.server_port}"
         self.release = get_release_version()
         self.deployment: dict[str, Any] = {"id": JOB_ID, "name": "train", "status": "Running", "outcome": ""}
@@ -92,7 +92,9 @@ class ScriptedSite(ThreadingHTTPServer):
             self.changed.notify_all()
 
 
-class _Handler(BaseHTTPRequestHandler):
+class ScriptedHandler(BaseHTTPRequestHandler):
+    """Answers one request to a `ScriptedSite`."""
+
     server: ScriptedSite
 
     def do_GET(self) -> None:  # noqa: N802
@@ -183,9 +185,9 @@ class _Handler(BaseHTTPRequestHandler):
 
 
 @contextmanager
-def run_scripted_site() -> Iterator[ScriptedSite]:
+def run_scripted_site(site: ScriptedSite | None = None) -> Iterator[ScriptedSite]:
     """Run such a site on loopback."""
-    with ScriptedSite() as site:
+    with site or ScriptedSite() as site:
         threading.Thread(target=site.serve_forever, args=(0.01,), daemon=True).start()
         try:
             yield site

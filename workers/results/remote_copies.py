@@ -29,6 +29,7 @@ from deployments.results.copies import (
     report_copy_failure,
     require_copy_space,
 )
+from deployments.results.rules.copy_timing import IDLE_FACTOR, RETRY_FRACTION
 from deployments.uploads.messages import SnapshotResponse
 from deployments.volumes.disk_limits import list_quota_limits
 from node.workers.stopping import sleep_unless_stopping
@@ -40,10 +41,6 @@ from workers.uploads.fetcher import FINAL_STATUSES
 
 logger = logging.getLogger(__name__)
 COPY_RESULTS: Final = "workers.tasks.streams.copy_results"
-# The line stays idle this many times as long as a round has used it.
-IDLE_FACTOR: Final = 3
-# After a round without a copy, the next one follows after this part of the interval.
-RETRY_FRACTION: Final = 0.1
 # One run waits for a snapshot, and fetches, for at most so long. Then other jobs get its thread.
 WAIT_MAX_S, FETCH_MAX_S = 20.0, 600.0
 POLL_S: Final = 1.0

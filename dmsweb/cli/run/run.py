@@ -124,7 +124,11 @@ class RunOptions(NamedTuple):
     def rerun(self) -> Rerun | None:
         """The options that decide whether it continues earlier work. A schedule never does."""
         array_fields = self.array.members if self.array else None
-        return None if self.times else Rerun(not self.no_resume, bool(self.after), array_fields)
+        return (
+            None
+            if self.times
+            else Rerun(not self.no_resume, bool(self.after), array_fields, may_take_over=self.yes)
+        )
 
 
 class RunRequest(NamedTuple):
@@ -486,7 +490,8 @@ def _submit_job(session: Session, prepared: PreparedTask, payload: dict[str, Any
     if prepared.previous:
         prepared.previous.continue_with(create_submitter(session, yes=yes), payload)
         return prepared.previous.id
-    accepted = call_with_price_confirmation(session, "/dms/node/deployment/new", payload, yes=yes)
+    with prepared.replace_earlier_job(session):
+        accepted = call_with_price_confirmation(session, "/dms/node/deployment/new", payload, yes=yes)
     print_inherited_publications(session, accepted)
     return accepted["EnsembleID"]
 

@@ -7,11 +7,12 @@ import sys
 import threading
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from enum import Enum, auto
 from functools import partial
 from typing import NoReturn
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.browse.rules import INTERRUPT
@@ -32,6 +33,7 @@ from dmsweb.cli.run.output import (
     was_stopped,
 )
 from dmsweb.client.attempt_log import AttemptLog
+from dmsweb.client.checkpoints.unfinished_jobs import find_job_of_site
 from dmsweb.client.follower import (
     DeploymentFollower,
     Event,
@@ -42,12 +44,15 @@ from dmsweb.client.follower import (
     Snapshot,
     Waiting,
 )
+from dmsweb.client.history.replaced_jobs import JOB_REPLACED, is_replaced
 from dmsweb.client.results.downloader import ResultsDownloader
 from dmsweb.client.results.mapping import ResultMapping
+from dmsweb.client.saved_login import list_joined_sites
 from dmsweb.client.time_limit import compute_deadline, limit_requests, send_within_limit
 from dmsweb.client.waiting import retry_during_outage
 from workers.runtime.boot import is_machine_shutting_down, is_session_ending
 lazy from dmsweb.cli.exec.terminal import run_exec_session
+lazy from dmsweb.client.checkpoints.copier import CheckpointCopier
 lazy from dmsweb.client.uploads.file_operation import RemoteFileOperation
 
 EXIT_INTERRUPTED = BY_SIGNAL + signal.SIGINT
@@ -134,6 +139,10 @@ class RunWatcher:
         self._snapshot: Snapshot | None = None
         self._last_log: AttemptLog | None = None
         self._waiting = Waiting()
+        # Only a job at a joined site has this record.
+        self._unfinished = find_job_of_site(session, key)
+        self._takeover_hint_at = math.inf
+        self._has_takeover_hint = False
         self._has_printed_ports = False
         self._is_following = True
         self._is_detached = False
@@ -160,7 +169,7 @@ class RunWatcher:
             except KeyboardInterrupt:  # a terminal session leaves Python's own handler behind
                 code, problem = EXIT_INTERRUPTED, None
             except Refusal as refusal:
-                if refusal.code == "not_found":  # somebody has deleted the job
+                if refusal.code in ("not_found", JOB_REPLACED):  # attaching again would not help
                     raise
                 code = EXIT_TIMED_OUT if time.monotonic() >= self._deadline else EXIT_DMS_ERROR
                 problem = refusal
@@ -170,15 +179,21 @@ class RunWatcher:
     # Following
 
     def _follow(self) -> Snapshot:
-        with closing(self._follower.follow()) as events, self._stop_at_timeout():
+        with closing(self._follower.follow()) as events, self._stop_at_timeout(), self._copy_results():
             for event in events:
                 self._handle_event(event)
+                self._suggest_takeover_if_due()
                 self._detach_if_due()
         self._is_following = False
         self._output.flush()
         self._progress.clear()
         assert self._snapshot is not None
         return self._snapshot
+
+    def _copy_results(self) -> AbstractContextManager[None]:
+        if self._unfinished is None:
+            return nullcontext()
+        return CheckpointCopier(self._session, self._unfinished, self._progress.log).copy_meanwhile()
 
     def _handle_event(self, event: Event) -> None:
         match event:
@@ -218,10 +233,26 @@ class RunWatcher:
 
     def _report_wait(self, waiting: Waiting) -> None:
         previous, self._waiting = self._waiting, waiting
+        self._takeover_hint_at = compute_deadline(NUMBERS.takeover_hint_s if self._is_site_away else None)
         if waiting.reason:
             self._progress.log(waiting.reason)
         elif previous.is_disconnected:
             self._progress.log("connected again")
+
+    @property
+    def _is_site_away(self) -> bool:
+        return self._waiting.is_disconnected and not self._waiting.machine
+
+    def _suggest_takeover_if_due(self) -> None:
+        if self._unfinished is None or self._has_takeover_hint or time.monotonic() < self._takeover_hint_at:
+            return
+        self._takeover_hint_at, home = math.inf, self._session.home
+        others = [site.name for site in list_joined_sites(home) if site.url != self._unfinished.site_url]
+        if others and not is_replaced(home, self._key):
+            self._has_takeover_hint = True
+            self._progress.log(
+                f"to continue on {' or '.join(others)} instead, press Ctrl-C and repeat the run command"
+            )
 
     def _begin_attempt(self, log: AttemptLog) -> None:
         previous, self._last_log = self._last_log, log
@@ -285,6 +316,8 @@ class RunWatcher:
             return  # go on without the terminal
         elif self._stop_code or self._stop_policy is StopPolicy.NONE or not self._is_following:
             self._detach(BY_SIGNAL + number)
+        elif number == signal.SIGINT and self._has_takeover_hint and self._is_site_away:
+            self._detach(EXIT_INTERRUPTED)
         elif number == signal.SIGINT:
             self._stop_job(EXIT_INTERRUPTED, "shutting it down; press Ctrl-C again to return without waiting")
         else:

@@ -19,6 +19,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.ensemble.job_defaults import RUN_COMMAND, RUN_FOLDER
 from deployments.rules.overrides import Setting
 from dmsweb.client import answers
+from dmsweb.client.history.replaced_jobs import is_replaced
 from dmsweb.client.instances import build_log_path, fetch_instances
 from dmsweb.client.rerun.changed_files import describe_changes_since
 from dmsweb.client.scripts.lender import Lender
@@ -191,8 +192,20 @@ def fetch_previous_job(session: SiteSession, identity: RunIdentity) -> answers.P
         "HasLenders": True,
     }
     with suppress_missing_or_forbidden():
-        return unknown | session.call("/dms/node/deployment/new/previous", request)
+        return _omit_replaced_jobs(
+            session, unknown | session.call("/dms/node/deployment/new/previous", request)
+        )
     return unknown
+
+
+def _omit_replaced_jobs(
+    session: SiteSession, known: answers.PreviousJobResponse
+) -> answers.PreviousJobResponse:
+    """The site does not know that a job elsewhere has taken the place of one of its own."""
+    known["Unfetched"] = [job for job in known["Unfetched"] if not is_replaced(session.home, job["ID"])]
+    if known["LastID"] and is_replaced(session.home, known["LastID"]):
+        return known | {"ID": "", "LastID": "", "Stopping": False}
+    return known
 
 
 def lock_command(session: SiteSession, key: str) -> ExitStack:

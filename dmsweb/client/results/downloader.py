@@ -13,8 +13,10 @@ from pathlib import Path, PurePosixPath
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.results.rules.descriptions import AttemptResults, OmissionKind
+from dmsweb.client.checkpoints.unfinished_jobs import record_arrived_results
 from dmsweb.client.history.database import open_history
 from dmsweb.client.history.jobs import JobRecord, find_job, save_job
+from dmsweb.client.history.replaced_jobs import require_unreplaced
 from dmsweb.client.results.manifest import RemoteManifest, report_fetched
 from dmsweb.client.results.mapping import ResultMapping
 from dmsweb.client.results.placement import Destination
@@ -59,6 +61,7 @@ class ResultsDownloader:
         self._session, self._problem_prefix = session, problem_prefix
         self._query = {"copy": "true"} if from_copy else {}
         self._began_at = began_at or time.time()
+        self._job_id = ""
         self._deadline: float | None = None
         self._record: JobRecord | None = None
         # The absolute paths that have arrived, by allocation and version.
@@ -70,15 +73,19 @@ class ResultsDownloader:
         """Bring the results of an ended allocation. Return whether all have come; the others are named.
 
         With a `deadline`, the download is part of a wait: until then it outlasts outages of the site.
+        Raises Refusal if a job at another site has replaced this one.
         """
         is_complete = self.download_unconfirmed(deployment, allocation, deadline=deadline)
         self.confirm_arrival()
+        if self._arrived and self.is_all_saved and not self._query:
+            record_arrived_results(self._session, deployment, [mapping.path for mapping in self.mappings])
         return is_complete
 
     def download_unconfirmed(
         self, deployment: str, allocation: str, *, deadline: float | None = None
     ) -> bool:
         """Do the same for a caller that still has to move the files, and then calls `confirm_arrival`."""
+        self._job_id = deployment
         self._deadline, self._record = deadline, self._find_record_with_same_places(deployment)
         absent = [
             mapping for mapping in self.mappings if not self._download_path(deployment, allocation, mapping)
@@ -214,9 +221,14 @@ class ResultsDownloader:
             return refusal.code != "no_results"
 
     def _retry[Result](self, request: Callable[[], Result]) -> Result:
+        def send() -> Result:
+            # Before each try, because an outage of the site is just when the job gets replaced.
+            require_unreplaced(self._session.home, self._job_id)
+            return request()
+
         if self._deadline is None:
-            return retry_while_unreachable(request)
-        return retry_during_outage(self._session, request, self._deadline)
+            return retry_while_unreachable(send)
+        return retry_during_outage(self._session, send, self._deadline)
 
 
 def _list_places(mappings: Sequence[ResultMapping]) -> set[tuple[str, Path]]:

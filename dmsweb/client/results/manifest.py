@@ -62,18 +62,22 @@ class RemoteManifest:
     def fetch_chunks(self, digests: Sequence[str]) -> Iterator[tuple[str, bytes]]:
         """Yield each chunk with its digest. Raises Refusal, also if one has other content."""
         resource = f"/allocations/{self.allocation_id}/results/chunks/"
-        query = {"version": self.header.version, "chunks": ",".join(digests)}
-        with self.session.client.open_transfer(resource, params=query) as response:
-            body = open_chunk_stream(_iter_body(response))
-            for digest in digests:
-                size = int.from_bytes(_read_exactly(body, 4), "big")
-                if (
-                    size > BUNDLE_CHUNK_BYTES
-                    or compute_chunk_digest(data := _read_exactly(body, size)) != digest
-                ):
-                    raise InvalidBundleError(f"the chunk {digest[:16]} has arrived with other content")
-                yield digest, data
-            body.read(1)  # a connection is used again only after the end of its response
+        return fetch_checked_chunks(self.session, resource, self.header.version, digests)
+
+
+def fetch_checked_chunks(
+    session: SiteSession, resource: str, version: str, digests: Sequence[str]
+) -> Iterator[tuple[str, bytes]]:
+    """Yield chunks of a version with their digests. Raises Refusal, also if one has other content."""
+    query = {"version": version, "chunks": ",".join(digests)}
+    with session.client.open_transfer(resource, params=query) as response:
+        body = open_chunk_stream(_iter_body(response))
+        for digest in digests:
+            size = int.from_bytes(_read_exactly(body, 4), "big")
+            if size > BUNDLE_CHUNK_BYTES or compute_chunk_digest(data := _read_exactly(body, size)) != digest:
+                raise InvalidBundleError(f"the chunk {digest[:16]} has arrived with other content")
+            yield digest, data
+        body.read(1)  # a connection is used again only after the end of its response
 
 
 def report_fetched(session: SiteSession, allocation_id: str, version: str, paths: Sequence[str]) -> bool:

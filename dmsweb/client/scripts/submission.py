@@ -250,7 +250,10 @@ class Kind(Enum):
 
 @dataclass(frozen=True, kw_only=True)
 class ScriptSubmission:
-    """One submission. `known` is what the site knows about the folder's jobs, of which it continues `previous`."""
+    """One submission. `known` is what the site knows about the folder's jobs, of which it continues `previous`.
+
+    It may instead continue the job `replaced_id` of another site.
+    """
 
     submitter: Submitter
     script: ScriptRun
@@ -259,6 +262,7 @@ class ScriptSubmission:
     previous: PreviousJob | None
     kind: Kind
     resume: bool
+    replaced_id: str = ""
 
     def prepare(
         self, task: SingleTask, selection: UploadOptions, mappings: Sequence[ResultMapping]
@@ -276,7 +280,7 @@ class ScriptSubmission:
         run = RunCircumstances(
             script=script.program,
             starts_over=starts_over,
-            continued_id=self.previous.id if self.previous else "",
+            continued_id=self._continued_id,
             find_lender=partial(Lender, joined.did or joined.name, joined.name) if joined else find_lender,
             ask=self.submitter.ask,
         )
@@ -330,9 +334,13 @@ class ScriptSubmission:
             )
         return bool(answer)
 
+    @property
+    def _continued_id(self) -> str:
+        return self.previous.id if self.previous else self.replaced_id
+
     @cached_property
     def _earlier_record(self) -> JobRecord | None:
-        return find_job(self.submitter.session.home, self.previous.id) if self.previous else None
+        return find_job(self.submitter.session.home, self._continued_id) if self._continued_id else None
 
     @property
     def _may_use_lenders(self) -> bool:

@@ -169,7 +169,7 @@ def _select_best_site(session: SiteSession, work: NewWork, machine: str) -> str:
         if not machine and site in survey.refusals:
             session.output.warn(
                 describe_refusal(site, survey.refusals[site]),
-                "nothing that is at that site is continued or used",
+                "what that site has is left out",
             )
 
     merits = {

@@ -204,6 +204,8 @@ TEAM_D: api/v1/allocations/(?P<pk>[/]+)/results/newest/ api/v1/allocations/(?P<p
 TEAM_D: deployments/<str:pk>/results/card/ deployments/<str:pk>/results/download/
 TEAM_D: api/v1/allocations/(?P<pk>[/]+)/results/manifest/ api/v1/allocations/(?P<pk>[/]+)/results/chunks/
 TEAM_D: POST:api/v1/allocations/(?P<pk>[/]+)/results/fetched/
+TEAM_D: POST:api/v1/allocations/(?P<pk>[/]+)/results/checkpoint/
+TEAM_D: api/v1/allocations/(?P<pk>[/]+)/results/checkpoint/chunks/
 TEAM_D: api/v1/allocations/(?P<pk>[/]+)/results/copy/ api/v1/allocations/(?P<pk>[/]+)/results/copy/content/
 TEAM_V: api/v1/allocations/(?P<pk>[/]+)/use/
 TEAM_D: api/v1/allocations/(?P<pk>[/]+)/results/metrics/ deployments/<str:pk>/metrics/
@@ -369,6 +371,8 @@ USE: api/v1/allocations/(?P<pk>[/]+)/results/newest/ api/v1/allocations/(?P<pk>[
 USE: deployments/<str:pk>/results/card/ deployments/<str:pk>/results/download/
 USE: api/v1/allocations/(?P<pk>[/]+)/results/manifest/ api/v1/allocations/(?P<pk>[/]+)/results/chunks/
 USE: POST:api/v1/allocations/(?P<pk>[/]+)/results/fetched/
+USE: POST:api/v1/allocations/(?P<pk>[/]+)/results/checkpoint/
+USE: api/v1/allocations/(?P<pk>[/]+)/results/checkpoint/chunks/
 USE: api/v1/allocations/(?P<pk>[/]+)/results/copy/ api/v1/allocations/(?P<pk>[/]+)/results/copy/content/
 USE: deployments/<str:pk>/files/<str:allocation>/ deployments/<str:pk>/open/<str:allocation>/<int:port>/
 USE: deployments/<str:pk>/terminal/<str:allocation>/ open/<str:name>/

@@ -195,6 +195,7 @@ def test_every_operation_answers_a_plain_request_as_documented(judge: Judge, ope
     done = {label for label, status in judge.statuses if status < 300}
     downloads = {f"GET /api/v1/{kind}/{{id}}/results/" for kind in ("allocations", "deployments")}
     downloads |= {
+        "GET /api/v1/allocations/{id}/results/checkpoint/chunks/",
         "GET /api/v1/allocations/{id}/results/chunks/",
         "GET /api/v1/allocations/{id}/results/manifest/",
         "GET /api/v1/allocations/{id}/results/copy/",

@@ -15,14 +15,17 @@ from types import SimpleNamespace
 
 import pytest
 import uvicorn
+from asgiref.sync import async_to_sync
 from channels.routing import URLRouter
 from django.conf import settings
 from django.core.cache import cache
 from django.db import connection
+from django.test import Client
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.services import ensure_peer_identity
+from deployments.formats.bundle import Bundle, decode_chunk_frames
 from deployments.formats.entries import BUNDLE_CHUNK_BYTES, FILE, FOLDER, LINK, ROOT, BundleEntry
 from deployments.lending.transfer_rate import GuestRateLimit
 from deployments.models import Allocation, Deployment, Job, LendingPause, Part, Quota, ResultsVersion
@@ -158,6 +161,53 @@ def test_only_changed_chunks_are_sent_and_two_copies_are_kept(job):
     assert len(job.store.list_bundle_digests()) == 2
     (folder,) = job.store.root.glob("snapshots/*")
     assert BundleStore(folder).size // BUNDLE_CHUNK_BYTES == 4
+
+
+def call_checkpoint_resource(job, **query):
+    """Ask for the checkpoint of a round, or else for chunks, as the job's owner."""
+    client, resource = Client(), f"/api/v1/allocations/{job.row.pk}/results/checkpoint/"
+    client.force_login(job.row.owner.user)
+    if "round" in query:
+        return client.post(resource, query, content_type="application/json")
+    return client.get(f"{resource}chunks/", query)
+
+
+@async_to_sync
+async def read_single_chunk(response) -> bytes:
+    (chunk,) = decode_chunk_frames(b"".join([piece async for piece in response]))
+    return chunk
+
+
+def test_owner_gets_a_snapshot_of_a_job_on_the_host_and_only_its_chunks(job, here):
+    Allocation.objects.update(node=here.node)
+    assert call_checkpoint_resource(job, round="a1").json()["is_awaited"]
+    offer = call_checkpoint_resource(job, round="a1").json()
+    version = offer["version"]
+
+    def read(chunk):
+        return read_single_chunk(call_checkpoint_resource(job, version=version, chunks=chunk))
+
+    entries = Bundle.parse(read(version)).read_entries(read, most=10, most_bytes=1 << 30)
+    weights = next(entry for entry in entries if entry.path == b"0/weights")
+    assert (b"".join(map(read, weights.chunks)), offer["age_s"]) == (WEIGHTS, 0)
+    other_chunk = job.store.add(b"of another upload")
+    assert call_checkpoint_resource(job, version=version, chunks=other_chunk).status_code == 404
+
+
+def test_owner_gets_the_sites_copy_of_a_job_on_another_machine(job):
+    assert call_checkpoint_resource(job, round="a1").json()["version"] is None
+    run_round(job)
+    offer = call_checkpoint_resource(job, round="a2").json()
+    assert (offer["version"], offer["age_s"] > 0) == (ResultsVersion.objects.get().digest, True)
+
+
+def test_owner_gets_the_newest_whole_results_of_an_interrupted_job(job, here):
+    Allocation.objects.update(node=here.node, status="pending")
+    job.row.refresh_from_db()
+    whole = store_results(job.row, "/work/out", "0/weights=first")
+    job.row.attempt += 1
+    store_results(job.row, "/work/out", "0/weights=half", left_out=["the disk was full"])
+    assert call_checkpoint_resource(job, round="a1").json()["version"] == whole.digest
 
 
 def test_unchanged_results_renew_the_newest_copy(job):
