@@ -154,7 +154,7 @@ def test_both_sides_are_warned_and_a_renewed_grant_extends_the_agreement(lena, _
 
 def test_cleanup_removes_all_that_the_account_has_left(lena):
     lena.ask("schedule/set", Ensemble=make_nightly_ensemble(), When="0 * * * *")
-    lena.ask("secret/set", Name="wandb", Value="a-long-secret-value")
+    lena.ask("secret/set", Name="wandb", Secret="a-long-secret-value")
     array_id = lena.ask("array/new", Ensemble=TASK, Indices="1-3", Name="sweep")["Array"]["ID"]
     Volume.objects.create(node=lena.node, owner=lena.alice, folder="lena", name="data", used_bytes=8)
     clean = f"{LENDING}/clean"
@@ -162,7 +162,7 @@ def test_cleanup_removes_all_that_the_account_has_left(lena):
     end_agreement(lena)
     assert lena.refusal(clean, lena.root, Site="lena").code == "still_running"
     lena.work()
-    advance_array(array_id)
+    advance_array(array_id, lambda deployment: False, timezone.now())
 
     leftovers = lena.ask(clean, lena.root, Site="lena")
 

@@ -23,7 +23,7 @@ from deployments.browse import responses
 from deployments.code import api as code_api
 from deployments.costs.views import months
 from deployments.exec.services import EXEC
-from deployments.models import Array, ExecSession, WebAddress
+from deployments.models import Allocation, Array, Deployment, ExecSession, WebAddress
 from deployments.remote.services.grants import revoke_ensemble_access
 from deployments.selectors import deployment_get
 from deployments.volumes import messages as stored
@@ -42,8 +42,10 @@ from node.models import Peer
 from node.pages import live
 from node.peers import exclusions
 from node.volumes.services import record_volume_mount
+from tests.support.guest_accounts import make_guest_account
 from tests.support.require import ROOT
 from tests.support.source_packages import SOURCE_PACKAGES
+from tests.support.web.exec_socket import create_running_instance
 from tests.support.web.guest_streams import ask_allocation, create_guest_allocation
 from tests.support.web.share_matrix import TEAM, ShareScene
 from tests.support.web.socket_client import PATIENCE_S, format_cookies
@@ -362,6 +364,45 @@ async def test_connections_of_another_site_close_when_it_loses_its_right(
             )
 
     assert await ended_by(ways, end, set(ways)) == set(ways)
+
+
+def open_guest_account_routes(people: Any) -> dict[str, Way]:
+    """Return the connections of the guest account lena to a running service of its own."""
+    lena, row = make_guest_account("lena"), create_running_instance(people)
+    Deployment.objects.filter(pk=row.deployment_id).update(owner=lena)
+    Allocation.objects.filter(pk=row.pk).update(owner=lena)
+    headers = {"authorization": f"Bearer {create_api_token(lena.user, 'laptop')}"}
+
+    def ticket(path: str, **payload: Any) -> str:
+        request = {"EnsembleID": row.deployment_id} | payload
+        return str(invoke(identity=lena, path=f"/dms/node/{path}", payload=request, source="rest").path)
+
+    return {
+        "terminal": ("websocket", ticket("allocation/exec"), headers),
+        "forward": ("websocket", ticket("deployment/open", Port=HTTP_PORT), headers),
+        "log socket": ("websocket", f"/ws/logs/{row.pk}/", headers),
+        "live page": ("websocket", "/ws/live/", headers),
+    }
+
+
+@pytest.mark.parametrize(
+    ("action", "expected"),
+    [
+        # The others tell the guest why its work stops. The log ends with the work, which no worker stops here.
+        ("end", {"terminal", "forward"}),
+        ("block", {"terminal", "forward", "log socket", "live page"}),
+    ],
+)
+async def test_connections_of_a_guest_account_close_when_it_loses_its_right(
+    people: Any, action: str, expected: set[str]
+) -> None:
+    ways = await sync_to_async(open_guest_account_routes)(people)
+
+    def end() -> None:
+        path = f"/dms/node/peers/{action}"
+        invoke(identity=people.identity("alice"), path=path, payload={"DID": "lena"}, source="rest")
+
+    assert await ended_by(ways, end, expected) == expected
 
 
 @pytest.mark.parametrize("name", ["file", "volume file"])
