@@ -39,7 +39,7 @@ from tests.support.web.people import People
 from tests.support.web.share_matrix import Probe
 
 # Every name of somebody else begins with this.
-MARK = "foreign"
+MARK = "unseen"
 NOWHERE = "nosuchname"
 # Fields of requests and queries that name a machine, a site or a person.
 PLACE_FIELDS = ("Node", "On", "Site")
@@ -130,7 +130,10 @@ class GuestScene:
         orchestrator = FakeOrchestrator(guest_site, self.node, SMALL_JOB)
         orchestrator.hold("work")
         job = orchestrator.job
-        self.others.append(Belongings(guest_site, job.name, job, AccessScene(job, str(self.node.pk))))
+        keys = dict.fromkeys(self.own.scene.keys, "0")
+        keys |= {"events": str(job.events.latest("pk").pk), "versions": str(job.version_id)}
+        scene = AccessScene(job, str(self.node.pk), keys=keys)
+        self.others.append(Belongings(guest_site, job.name, job, scene))
         partner = ensure_peer_identity(Sender().did, lambda did: f"{MARK}-partner")
         self.partner = Peer.objects.create(did=partner.did, name=partner.name)
         Node.known.create(identity=partner, name=f"{MARK}-machine", peer_id="there", site=partner.did)
@@ -156,14 +159,16 @@ class GuestScene:
         """Return the part of a response that tells of somebody else; the request's own words do not count."""
         text = f"{read_text(response)} {response.headers} {getattr(response, 'following', '')}"
         sent = f"{probe.path} {probe.body}"
-        for word in sorted(set(re.findall(r"[\w-]{8,}", sent)), key=len, reverse=True):
+        for word in sorted(set(re.findall(r"[A-Za-z0-9-]{8,}", sent)), key=len, reverse=True):
             text = text.replace(word, "")
         match = self._secret.search(text)
         return text[max(0, match.start() - 120) : match.end() + 60] if match else ""
 
 
 def read_text(response: Any) -> str:
-    """Return the content of a response. The streams of these tests are exports, which end by themselves."""
+    """Return the content of a response, but not of a download, whose thread cannot see the test's rows."""
+    if getattr(response, "is_async", False):
+        return ""
     return b"".join(response).decode(errors="replace")
 
 

@@ -2,7 +2,6 @@
 
 import logging
 import re
-from collections.abc import Iterable
 from datetime import timedelta
 from html import unescape
 from pprint import pformat
@@ -76,10 +75,6 @@ def is_open(key: str, probe: Probe) -> bool:
     return resolve(probe.path).view_name in GUEST_ROUTES
 
 
-def find_leaks(site: GuestScene, probes: Iterable[tuple[str, Probe]]) -> dict[str, str]:
-    return {key: leak for key, probe in probes if (leak := site.find_leak(probe, site.try_out(probe)))}
-
-
 def end_agreement(guest: Identity, by: Identity | None = None) -> None:
     end_guest_agreement(guest.guest_agreement, timezone.now(), by=by or guest)
 
@@ -124,17 +119,29 @@ def test_guest_is_refused_wherever_guests_are_not_named(site: GuestScene) -> Non
     assert site.browser.get("/admin/").status_code == 403
 
 
-def test_guest_finds_nothing_of_others_around_its_own_work(site: GuestScene) -> None:
+def test_guest_reaches_its_own_work_and_finds_nothing_of_others_there(site: GuestScene) -> None:
     probes = [
         pair for pair in (*iter_route_probes(site.own), *iter_behavior_probes(site.own)) if is_open(*pair)
     ]
-    for path in ("/search/?q=for", "/usage/?by=site&period=month", f"/deployments/{site.job.pk}/details/"):
+    for path in (
+        f"/search/?q={MARK[:3]}",
+        "/usage/?by=site&period=month",
+        f"/deployments/{site.job.pk}/details/",
+    ):
         probes.append((path, Probe("GET", path, {}, names=False)))
     probes.append(("costs", Probe("GET", "/costs/", {"site": site.partner.did}, names=False)))
     probes.append(("events", Probe("GET", f"/api/v1/deployments/{site.job.pk}/events/", {}, names=False)))
-    leaks = find_leaks(site, probes)
+    leaks, refused = {}, set()
+    for key, probe in probes:
+        response = site.try_out(probe)
+        if leak := site.find_leak(probe, response):
+            leaks[key] = leak
+        if response.status_code in (401, 403, 500):
+            refused.add(key)
     assert not leaks, pformat(leaks)
-    # The search would have found them.
+    # This sets the team.
+    assert refused == {"PATCH:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/"}
+    # The same request does show the others to an administrator.
     listing = Probe("GET", "/deployments/", {}, names=False)
     admin = Client()
     admin.force_login(site.admin.user)
