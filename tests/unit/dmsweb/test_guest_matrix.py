@@ -212,7 +212,7 @@ def test_no_link_of_the_dashboard_leads_a_guest_to_a_refusal(site: GuestScene, h
                     waiting.append(link)
     assert not refused, pformat(refused)
     assert {("deployment-logs", False), ("deployment-details", True)} <= shown
-    assert (("deployment-new", False) in shown) is not has_ended
+    assert (("volumes", False) in shown) is not has_ended
 
 
 def test_guest_can_only_read_after_its_agreement(site: GuestScene) -> None:
