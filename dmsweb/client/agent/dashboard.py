@@ -156,10 +156,12 @@ class DashboardServer:
     async def _relay_request(self, browser: HttpPeer, request: h11.Request, site: ProxiedSite) -> None:
         self._open_requests += 1
         try:
-            with await self._connect(site.name) as link:
+            link = await self._connect(site.name)
+        except (Refusal, OSError) as error:
+            await browser.send_page(HTTPStatus.BAD_GATEWAY, f"{site.name} cannot be reached: {error}")
+        else:
+            with link:
                 await RequestRelay(browser, request, site, link).run()
-        except Refusal as refusal:
-            await browser.send_page(HTTPStatus.BAD_GATEWAY, refusal.detail_with_hint)
         finally:
             self._open_requests -= 1
             self._idle_at = time.monotonic() + IDLE_S

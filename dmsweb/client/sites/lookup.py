@@ -65,7 +65,7 @@ def select_site_of_work(
 ) -> None:
     """Select the site that has the work with this id or name. Raise Refusal if none has, or if it is unclear which.
 
-    1. An id belongs to the first site that has it.
+    1. An id belongs to the first site that has it. A command that may send something lets the others contradict.
     2. A name is awaited from the sites to which this computer has sent it, or else from all.
     3. Work that has not ended comes before ended work, as within one site.
     4. If an awaited site has not responded, only a command that changes nothing goes on.
@@ -77,18 +77,22 @@ def select_site_of_work(
         places = {site for kind in kinds for site in list_places(history, kind.build_subject(key))}
     places &= set(survey.sites)
 
-    def find_id_owner() -> str | None:
-        owners = (site for site, match in survey.results.items() if match and match.id.startswith(key))
-        return next(owners, None) if ID_PREFIX.fullmatch(key) else None
+    def list_id_owners() -> list[str]:
+        owners = [site for site, match in survey.results.items() if match and match.id.startswith(key)]
+        return owners if ID_PREFIX.fullmatch(key) else []
 
     def is_at_known_place() -> bool:
         return any(map(survey.results.get, places))
 
-    survey.wait(lambda: bool(find_id_owner()) or (is_at_known_place() and places.isdisjoint(survey.pending)))
-    if owner := find_id_owner():
-        session.select_site(survey.sites[owner])
+    survey.wait(lambda: bool(list_id_owners()) or (is_at_known_place() and places.isdisjoint(survey.pending)))
+    if not (session.reads_only and list_id_owners()):
+        survey.wait_briefly()
+    if owners := list_id_owners():
+        if owners[1:]:
+            detail = f"several sites claim the id {key}: {', '.join(sorted(owners))}"
+            raise Refusal("ambiguous", detail, status=409, hint="name the site with --url NAME")
+        session.select_site(survey.sites[owners[0]])
         return
-    survey.wait_briefly()
 
     for site, refusal in survey.refusals.items():
         if refusal.code == "ambiguous":

@@ -274,6 +274,15 @@ def test_response_of_another_shape_ends_in_a_message(
     assert message.startswith("dms: ") and "Traceback" not in message
 
 
+def test_site_cannot_take_over_the_id_of_a_job_at_another_site(laptop: Laptop, capsys, monkeypatch) -> None:
+    monkeypatch.setattr("dmsweb.client.sites.survey.GRACE_S", TIMEOUT_S)
+    with run_scripted_site() as honest:
+        SavedLogin(honest.url, "token", name="honest").save(laptop.home)
+        assert run(["deployments", "cp", "train.py", f"{JOB_ID}:/work/"]) == 1
+    assert f"several sites claim the id {JOB_ID}: honest, pc" in capsys.readouterr().err
+    assert not laptop.lender.site.calls
+
+
 def test_completion_offers_only_plain_words(laptop: Laptop) -> None:
     names = ["train", "t;touch x", "t$(touch x)", "t\nplain,x", "--url=x"]
     laptop.lender.respond("/deployments/", {"items": [{"name": name} for name in names]})
