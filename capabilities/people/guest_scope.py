@@ -19,11 +19,13 @@ _guest_id: ContextVar[int | None] = ContextVar("guest_id", default=None)
 @contextmanager
 def limit_lookups_for(caller: Identity) -> Iterator[None]:
     """Resolve the names inside the block as `caller` may know them."""
-    token = _guest_id.set(caller.pk if caller.is_guest_account else None)
+    # Under ASGI, a request enters and leaves the block in different copies of its context, which `reset` refuses.
+    previous = _guest_id.get()
+    _guest_id.set(caller.pk if caller.is_guest_account else None)
     try:
         yield
     finally:
-        _guest_id.reset(token)
+        _guest_id.set(previous)
 
 
 def is_guest_asking() -> bool:

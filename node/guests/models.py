@@ -24,7 +24,7 @@ class GuestAgreement(Recorded):
     )
     expires_at = models.DateTimeField(help_text="When the guest's right to run work expires.")
     ended_at = models.DateTimeField(
-        null=True, blank=True, help_text="When the agreement was ended. Empty while it has not been."
+        null=True, blank=True, help_text="When the agreement was ended. Empty until then."
     )
 
     def __str__(self) -> str:
@@ -58,19 +58,19 @@ class Computer(Recorded):
     endpoint_key = models.CharField(
         max_length=64, unique=True, help_text="The public key of the computer's iroh endpoint, in hex."
     )
-    name = models.CharField(max_length=60, help_text="The name that the computer sent when it joined.")
+    name = models.CharField(max_length=60, help_text="The name that the computer sent when joining.")
     token_key = models.CharField(
-        "API token", max_length=64, help_text="The key of the API token that the computer got when it joined."
+        "API token", max_length=64, help_text="The key of the API token that the computer got when joining."
     )
     sealed_token = models.BinaryField(
         "encrypted token",
-        help_text="That API token, encrypted. The computer gets it again with each further link.",
+        help_text="The computer's API token, encrypted. Each further link returns the same token.",
     )
     created_at = models.DateTimeField(
         default=timezone.now, editable=False, help_text="When the computer joined."
     )
     last_seen_at = models.DateTimeField(
-        null=True, blank=True, help_text="When the computer last sent a request. Empty if it never has."
+        null=True, blank=True, help_text="When the computer last sent a request. Empty before the first."
     )
 
     def __str__(self) -> str:

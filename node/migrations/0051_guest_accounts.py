@@ -18,11 +18,11 @@ class Migration(migrations.Migration):
             fields=[
                 ('id', models.BigAutoField(auto_created=True, primary_key=True, serialize=False, verbose_name='ID')),
                 ('endpoint_key', models.CharField(help_text="The public key of the computer's iroh endpoint, in hex.", max_length=64, unique=True)),
-                ('name', models.CharField(help_text='The name that the computer sent when it joined.', max_length=60)),
-                ('token_key', models.CharField(help_text='The key of the API token that the computer got when it joined.', max_length=64, verbose_name='API token')),
-                ('sealed_token', models.BinaryField(help_text='That API token, encrypted. The computer gets it again with each further link.', verbose_name='encrypted token')),
+                ('name', models.CharField(help_text="The name that the computer sent when joining.", max_length=60)),
+                ('token_key', models.CharField(help_text='The key of the API token that the computer got when joining.', max_length=64, verbose_name='API token')),
+                ('sealed_token', models.BinaryField(help_text="The computer's API token, encrypted. Each further link returns the same token.", verbose_name='encrypted token')),
                 ('created_at', models.DateTimeField(default=django.utils.timezone.now, editable=False, help_text='When the computer joined.')),
-                ('last_seen_at', models.DateTimeField(blank=True, help_text='When the computer last sent a request. Empty if it never has.', null=True)),
+                ('last_seen_at', models.DateTimeField(blank=True, help_text='When the computer last sent a request. Empty before the first.', null=True)),
                 ('identity', models.ForeignKey(help_text='The person to whom the computer belongs.', on_delete=django.db.models.deletion.CASCADE, related_name='computers', to='capabilities.identity', verbose_name='person')),
             ],
             options={
@@ -34,7 +34,7 @@ class Migration(migrations.Migration):
             fields=[
                 ('id', models.BigAutoField(auto_created=True, primary_key=True, serialize=False, verbose_name='ID')),
                 ('expires_at', models.DateTimeField(help_text="When the guest's right to run work expires.")),
-                ('ended_at', models.DateTimeField(blank=True, help_text='When the agreement was ended. Empty while it has not been.', null=True)),
+                ('ended_at', models.DateTimeField(blank=True, help_text='When the agreement was ended. Empty until then.', null=True)),
                 ('identity', models.OneToOneField(help_text='The guest account to which the agreement applies.', on_delete=django.db.models.deletion.CASCADE, related_name='guest_agreement', to='capabilities.identity', verbose_name='guest')),
             ],
             options={

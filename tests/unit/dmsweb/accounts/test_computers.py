@@ -3,6 +3,7 @@
 from datetime import timedelta
 
 import pytest
+from django.test import Client
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
@@ -173,11 +174,13 @@ def test_guest_adds_a_second_computer_that_outlasts_the_first(site, guest):
     second = Laptop()
     assert second.join(site, parse_link(guest.invoke(INVITE)), Name="other")["Account"] == "lena"
     open_link = parse_link(guest.invoke(INVITE))
+    login_path = guest.invoke("/dms/me/login")["Path"]
 
     second.invoke(REVOKE, ID=guest.row.pk)
 
     assert [entry["Key"] for entry in second.invoke(LIST)["Computers"]] == [second.endpoint_key]
     assert get_problem_code(Laptop().join(site, open_link)) == "invitation_ended"
+    assert Client().post(login_path).status_code == 403
     with pytest.raises(Refusal, match="revoked"):
         guest.invoke(LIST)
 

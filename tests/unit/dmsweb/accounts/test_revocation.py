@@ -16,7 +16,7 @@ from capabilities.models import Credential, Token
 from capabilities.selectors import get_site_identity
 from capabilities.services import grant_capabilities
 from deployments.models import Hook, ServiceToken, Sharing, SubnetClient, WebAddress
-from dmsweb.accounts.models import ApiToken, PersonInvitation, User
+from dmsweb.accounts.models import ApiToken, LoginLink, PersonInvitation, User
 from dmsweb.accounts.token.services import create_api_token
 from dmsweb.backup import access
 from dmsweb.setup.upgraded import SIGNS
@@ -81,7 +81,9 @@ def tokens(people: Any, monkeypatch: pytest.MonkeyPatch) -> list[str]:
     call(third, "/dms/notice/channel/add", Name="ci", SecretURL="https://127.0.0.1:9/hook")
     call(second, "/dms/user/invite", Role="viewer")
     call(first, "/dms/node/peers/invite")
-    assert count_credentials() == {model: 1 for model in apps.get_models() if issubclass(model, Credential)}
+    # Only a computer's token creates login links, which `test_computers` revokes.
+    kinds = {model for model in apps.get_models() if issubclass(model, Credential)} - {LoginLink}
+    assert count_credentials() == dict.fromkeys(kinds, 1)
     return [first, second, third]
 
 
