@@ -39,11 +39,19 @@ class Call(Protocol):
     @overload
     def __call__(self, path: Literal["/dms/cap/revoke/broadcast"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> RevokeBroadcastResponse: ...
     @overload
+    def __call__(self, path: Literal["/dms/computer/invite"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> ComputerInviteResponse: ...
+    @overload
+    def __call__(self, path: Literal["/dms/computer/join"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> ComputerJoinResponse: ...
+    @overload
+    def __call__(self, path: Literal["/dms/computer/list"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> ComputerListResponse: ...
+    @overload
+    def __call__(self, path: Literal["/dms/computer/revoke"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> ComputerRevokeResponse: ...
+    @overload
     def __call__(self, path: Literal["/dms/deployment/bid"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> Taken: ...
     @overload
     def __call__(self, path: Literal["/dms/deployment/constraint/edge"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> EdgeResponse: ...
     @overload
-    def __call__(self, path: Literal["/dms/deployment/contract", "/dms/deployment/statement", "/dms/node/cost/names", "/dms/organisation/join", "/dms/organisation/member", "/dms/organisation/new", "/dms/organisation/open", "/dms/organisation/remove", "/dms/role/remove", "/dms/team/member", "/dms/team/new", "/dms/team/remove", "/dms/user/invitation/revoke"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> Empty: ...
+    def __call__(self, path: Literal["/dms/deployment/contract", "/dms/deployment/statement", "/dms/me/leave", "/dms/node/cost/names", "/dms/organisation/join", "/dms/organisation/member", "/dms/organisation/new", "/dms/organisation/open", "/dms/organisation/remove", "/dms/role/remove", "/dms/team/member", "/dms/team/new", "/dms/team/remove", "/dms/user/invitation/revoke"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> Empty: ...
     @overload
     def __call__(self, path: Literal["/dms/deployment/part", "/dms/ensemble/{id}/state"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> JobState: ...
     @overload
@@ -82,6 +90,8 @@ class Call(Protocol):
     def __call__(self, path: Literal["/dms/ensemble/{id}/secrets"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> AllocationSecretsResponse: ...
     @overload
     def __call__(self, path: Literal["/dms/firewall/accept", "/dms/firewall/set", "/dms/firewall/status"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> FirewallResponse: ...
+    @overload
+    def __call__(self, path: Literal["/dms/me/login"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> ComputerLoginResponse: ...
     @overload
     def __call__(self, path: Literal["/dms/node/allocation/exec/secret"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> SecretRevealResponse: ...
     @overload
@@ -435,11 +445,19 @@ class Helper(Protocol):
     @overload
     def __call__(self, session: object, path: Literal["/dms/cap/revoke/broadcast"], payload: Mapping[str, object], *, yes: bool = ...) -> RevokeBroadcastResponse: ...
     @overload
+    def __call__(self, session: object, path: Literal["/dms/computer/invite"], payload: Mapping[str, object], *, yes: bool = ...) -> ComputerInviteResponse: ...
+    @overload
+    def __call__(self, session: object, path: Literal["/dms/computer/join"], payload: Mapping[str, object], *, yes: bool = ...) -> ComputerJoinResponse: ...
+    @overload
+    def __call__(self, session: object, path: Literal["/dms/computer/list"], payload: Mapping[str, object], *, yes: bool = ...) -> ComputerListResponse: ...
+    @overload
+    def __call__(self, session: object, path: Literal["/dms/computer/revoke"], payload: Mapping[str, object], *, yes: bool = ...) -> ComputerRevokeResponse: ...
+    @overload
     def __call__(self, session: object, path: Literal["/dms/deployment/bid"], payload: Mapping[str, object], *, yes: bool = ...) -> Taken: ...
     @overload
     def __call__(self, session: object, path: Literal["/dms/deployment/constraint/edge"], payload: Mapping[str, object], *, yes: bool = ...) -> EdgeResponse: ...
     @overload
-    def __call__(self, session: object, path: Literal["/dms/deployment/contract", "/dms/deployment/statement", "/dms/node/cost/names", "/dms/organisation/join", "/dms/organisation/member", "/dms/organisation/new", "/dms/organisation/open", "/dms/organisation/remove", "/dms/role/remove", "/dms/team/member", "/dms/team/new", "/dms/team/remove", "/dms/user/invitation/revoke"], payload: Mapping[str, object], *, yes: bool = ...) -> Empty: ...
+    def __call__(self, session: object, path: Literal["/dms/deployment/contract", "/dms/deployment/statement", "/dms/me/leave", "/dms/node/cost/names", "/dms/organisation/join", "/dms/organisation/member", "/dms/organisation/new", "/dms/organisation/open", "/dms/organisation/remove", "/dms/role/remove", "/dms/team/member", "/dms/team/new", "/dms/team/remove", "/dms/user/invitation/revoke"], payload: Mapping[str, object], *, yes: bool = ...) -> Empty: ...
     @overload
     def __call__(self, session: object, path: Literal["/dms/deployment/part", "/dms/ensemble/{id}/state"], payload: Mapping[str, object], *, yes: bool = ...) -> JobState: ...
     @overload
@@ -478,6 +496,8 @@ class Helper(Protocol):
     def __call__(self, session: object, path: Literal["/dms/ensemble/{id}/secrets"], payload: Mapping[str, object], *, yes: bool = ...) -> AllocationSecretsResponse: ...
     @overload
     def __call__(self, session: object, path: Literal["/dms/firewall/accept", "/dms/firewall/set", "/dms/firewall/status"], payload: Mapping[str, object], *, yes: bool = ...) -> FirewallResponse: ...
+    @overload
+    def __call__(self, session: object, path: Literal["/dms/me/login"], payload: Mapping[str, object], *, yes: bool = ...) -> ComputerLoginResponse: ...
     @overload
     def __call__(self, session: object, path: Literal["/dms/node/allocation/exec/secret"], payload: Mapping[str, object], *, yes: bool = ...) -> SecretRevealResponse: ...
     @overload
@@ -997,7 +1017,7 @@ class Pages(Protocol):
 
 AcceptResponse = TypedDict("AcceptResponse", {"Record": RecordDocument, "Token": TokenListDocument, "Membership": NotRequired[TokenDocument]})
 AccountEntry = TypedDict("AccountEntry", {"Name": str, "DID": str, "Role": str, "RoleLapse": str, "Admin": bool, "Active": bool, "MachineUser": str})
-AccountsInviteResponse = TypedDict("AccountsInviteResponse", {"ID": int, "Name": str, "Role": str, "Team": str, "By": str, "ExpiresAt": str, "Link": str})
+AccountsInviteResponse = TypedDict("AccountsInviteResponse", {"ID": int, "Name": str, "Role": str, "Team": str, "By": str, "ExpiresAt": str, "Link": str, "ComputerLink": NotRequired[str], "Warnings": NotRequired[list[str]]})
 Act = TypedDict("Act", {"deed": str, "timestamp": str, "initiated_by": str, "reference": NotRequired[str], "signature": str})
 Allocation = TypedDict("Allocation", {"id": str, "instance": str, "current": NotRequired[bool], "spare": NotRequired[bool], "replaces": str | None, "version": int, "deployment_id": str, "deployment_name": str, "job_of": str, "owner": str, "owner_name": str, "node": str, "site": str, "site_name": str, "ensemble_node": str, "name": str, "copy_of": str | None, "type": str, "executor": str, "level": NotRequired[int], "dns_name": str, "ports": NotRequired[list[GivenPort]], "priv_addr": NotRequired[str], "exposed": NotRequired[str], "desired": NotRequired[str], "awaits": str, "status": NotRequired[str], "standing": str, "reason": NotRequired[str], "detail": NotRequired[str], "had_oom_kill": NotRequired[bool | None], "progress": NotRequired[str], "progress_kind": str | None, "exit_code": NotRequired[int | None], "health": NotRequired[str], "health_detail": NotRequired[str], "health_failures": NotRequired[int], "health_checked_at": str | None, "notes": NotRequired[str], "pins": PinsDocument | None, "kept_bytes": int, "attempt": NotRequired[int], "up_at": str | None, "early_ends": int, "restart_why": str, "restart_at": str | None, "created_at": str, "started_at": NotRequired[str | None], "ended_at": NotRequired[str | None]})
 AllocationControlResponse = TypedDict("AllocationControlResponse", {"OK": bool, "AllocationID": str, "Unreached": NotRequired[list[str]], "Error": str})
@@ -1049,7 +1069,7 @@ BudgetList = TypedDict("BudgetList", {"Budgets": list[BudgetUse]})
 BudgetUse = TypedDict("BudgetUse", {"For": str, "Team": bool, "Amount": MoneyAmount, "Spent": MoneyAmount, "Percent": int})
 BundleResponse = TypedDict("BundleResponse", {"Bundle": str, "Type": str, "Entries": int, "Bytes": int})
 ByteUse = TypedDict("ByteUse", {"used_bytes": int, "limit_bytes": int | None})
-Caller = TypedDict("Caller", {"name": str, "did": str, "role": str, "role_lapse": NotRequired[str], "root": bool, "capabilities": list[str], "release": NotRequired[str]})
+Caller = TypedDict("Caller", {"name": str, "did": str, "role": str, "role_lapse": NotRequired[str], "root": bool, "guest": NotRequired[bool], "capabilities": list[str], "release": NotRequired[str]})
 CapAnchorResponse = TypedDict("CapAnchorResponse", {"OK": bool, "Error": str})
 CapCheckResponse = TypedDict("CapCheckResponse", {"Allowed": bool, "Why": str, "Chain": list[LinkDocument], "Missing": str, "Commands": list[str], "Known": bool})
 CapInspectResponse = TypedDict("CapInspectResponse", {"Tokens": list[Inspected]})
@@ -1075,6 +1095,12 @@ CodeDifference = TypedDict("CodeDifference", {"files": list[ChangedFile], "total
 ComparedPart = TypedDict("ComparedPart", {"part": str, "about": str, "verdict": str, "counted": float | None, "needed": str, "available": str})
 ComparedRun = TypedDict("ComparedRun", {"id": str, "name": str, "state": str, "created_at": str, "duration_s": float | None, "commit": str, "has_changes": bool, "code": str, "has_older_code": bool, "parameters": dict[str, str], "metrics": dict[str, MetricValues], "curves": dict[str, RunCurve]})
 Comparison = TypedDict("Comparison", {"runs": list[ComparedRun], "parameters": list[str], "metrics": list[MetricColumn], "sort": MetricColumn | None, "best": str | None, "notes": list[str], "newest_code_run": str, "is_reading": bool})
+ComputerEntry = TypedDict("ComputerEntry", {"ID": int, "Name": str, "Account": str, "Guest": bool, "Key": str, "JoinedAt": str, "LastSeenAt": NotRequired[str]})
+ComputerInviteResponse = TypedDict("ComputerInviteResponse", {"ID": int, "Link": str, "Account": str, "ExpiresAt": str, "Warnings": list[str]})
+ComputerJoinResponse = TypedDict("ComputerJoinResponse", {"Account": str, "Token": str, "Guest": bool, "Until": NotRequired[str]})
+ComputerListResponse = TypedDict("ComputerListResponse", {"Computers": list[ComputerEntry]})
+ComputerLoginResponse = TypedDict("ComputerLoginResponse", {"Path": str})
+ComputerRevokeResponse = TypedDict("ComputerRevokeResponse", {"Revoked": list[str]})
 ConnectResponse = TypedDict("ConnectResponse", {"Status": str, "Error": NotRequired[str], "Step": NotRequired[str], "Hint": NotRequired[str], "DID": NotRequired[str], "RTT": NotRequired[float]})
 ConnectionResponse = TypedDict("ConnectionResponse", {"Mode": str, "RelayURLs": list[str], "State": str, "Detail": str, "Relay": str, "Addresses": list[str], "Connections": list[OpenConnection]})
 ConnectionsCheckResponse = TypedDict("ConnectionsCheckResponse", {"Endpoint": CheckedEndpoint, "Sites": list[CheckedSite]})
@@ -1148,6 +1174,8 @@ GpuReport = TypedDict("GpuReport", {"GPU": GpuDocument, "Status": str, "Reason":
 GpuUseDocument = TypedDict("GpuUseDocument", {"index": NotRequired[int], "vendor": NotRequired[str], "pci_address": NotRequired[str], "model": NotRequired[str], "vram": NotRequired[int], "uuid": NotRequired[str], "unified": NotRequired[bool], "memory": NotRequired[int], "integrated": NotRequired[bool], "driver": NotRequired[str], "cuda": NotRequired[str], "compute_capability": NotRequired[str], "min_memory": NotRequired[int], "min_cuda": NotRequired[str], "min_compute_capability": NotRequired[str], "max_compute_capability": NotRequired[str], "vram_used": NotRequired[int], "busy_percent": NotRequired[float], "temperature_celsius": NotRequired[float], "power_watts": NotRequired[float], "power_limit_watts": NotRequired[float], "process_count": NotRequired[int]})
 Grant = TypedDict("Grant", {"id": int, "owner": str, "issuer": str, "subject": str, "action": str, "capabilities": NotRequired[list[str]], "topics": NotRequired[list[str]], "expires_at": str, "revoked_at": NotRequired[str | None], "created_at": str})
 GraphResponse = TypedDict("GraphResponse", {"Vertices": list[VertexDocument], "Edges": list[EdgeDocument]})
+GuestAccount = TypedDict("GuestAccount", {"Name": str, "DID": str, "State": str, "Until": str, "Computers": list[GuestComputer]})
+GuestComputer = TypedDict("GuestComputer", {"ID": int, "Name": str, "LastSeenAt": NotRequired[str]})
 GuestPort = TypedDict("GuestPort", {"ID": str, "Name": str, "Site": str, "Machine": str, "Service": str, "Port": int, "Protocol": str, "Address": str, "Open": bool})
 HandOverResponse = TypedDict("HandOverResponse", {"Name": str, "URL": str})
 HandleAddress = TypedDict("HandleAddress", {"host": NotRequired[str], "inbox": NotRequired[str]})
@@ -1191,8 +1219,8 @@ JobUse = TypedDict("JobUse", {"gpus": list[JobGpuUse], "memory": ByteUse | None,
 JoinResponse = TypedDict("JoinResponse", {"DID": str, "Name": str, "Addresses": list[str], "HasEndpoint": bool, "ExpiresAt": str, "Until": str, "We": list[Given], "They": list[Given], "Shared": bool, "NeedsOnboarding": bool, "Clock": NotRequired[str], "Warnings": NotRequired[list[str]]})
 LeaveResponse = TypedDict("LeaveResponse", {"ID": str, "Name": str})
 LedgerDocument = TypedDict("LedgerDocument", {"onboarded": ResourcesView, "allocated": ResourcesView, "committed": ResourcesView, "volumes": ResourcesView, "images": ResourcesView, "kept_containers": ResourcesView, "guest_results": ResourcesView, "free": ResourcesView, "used_by_others": ResourcesView})
-Leftovers = TypedDict("Leftovers", {"Site": str, "DID": str, "Deployments": list[str], "UnfetchedResults": str, "Volumes": list[str], "Images": list[str]})
-LendingResponse = TypedDict("LendingResponse", {"Paused": bool, "PausedBy": NotRequired[str], "PausedAt": NotRequired[str], "PausedUntil": NotRequired[str], "TakenBack": bool, "Sites": list[str], "Machines": list[LentMachine], "Work": list[LentWork], "Ports": list[GuestPort], "Sleeping": list[SleepingWork], "Disk": list[SiteDisk]})
+Leftovers = TypedDict("Leftovers", {"Site": str, "DID": str, "Deployments": list[str], "UnfetchedResults": str, "Volumes": list[str], "Images": list[str], "Account": bool})
+LendingResponse = TypedDict("LendingResponse", {"Paused": bool, "PausedBy": NotRequired[str], "PausedAt": NotRequired[str], "PausedUntil": NotRequired[str], "TakenBack": bool, "Sites": list[str], "Machines": list[LentMachine], "Work": list[LentWork], "Ports": list[GuestPort], "Sleeping": list[SleepingWork], "Disk": list[SiteDisk], "Accounts": list[GuestAccount]})
 LentMachine = TypedDict("LentMachine", {"ID": str, "Name": str, "Price": str, "Draining": bool, "Interruptible": bool, "Pause": str, "Offered": Amount, "Lent": Amount, "Own": Amount})
 LentWork = TypedDict("LentWork", {"ID": str, "Name": str, "Services": list[str], "Status": str, "Site": str, "Person": str, "Machine": str, "Size": Amount, "Since": str})
 Line = TypedDict("Line", {"kind": str, "contract": str, "currency": str, "person": str, "machine": str, "subject": str, "name": str, "person_name": str, "machine_name": str, "provider": NotRequired[Reading], "requestor": NotRequired[Reading]})
@@ -1300,8 +1328,8 @@ PeerEvent = TypedDict("PeerEvent", {"id": int, "peer": str, "at": str, "kind": s
 PeerScoreResponse = TypedDict("PeerScoreResponse", {"Score": dict[str, ScoreRow]})
 PeersDhtResponse = TypedDict("PeersDhtResponse", {"Peers": list[DhtRow]})
 PeersDone = TypedDict("PeersDone", {"OK": bool})
-PeersInviteResponse = TypedDict("PeersInviteResponse", {"ID": int, "Link": str, "ExpiresAt": str, "Until": str, "They": list[Given], "We": list[Given], "Warnings": NotRequired[list[str]], "NeedsOnboarding": bool, "Shared": bool, "Members": list[str]})
-PeersListResponse = TypedDict("PeersListResponse", {"Peers": list[PeerEntry], "Total": int})
+PeersInviteResponse = TypedDict("PeersInviteResponse", {"ID": int, "Link": str, "ExpiresAt": str, "Until": str, "They": list[Given], "We": list[Given], "Warnings": NotRequired[list[str]], "NeedsOnboarding": bool, "Shared": bool, "AdmitsGuest": bool, "Members": list[str]})
+PeersListResponse = TypedDict("PeersListResponse", {"Peers": list[PeerEntry], "Total": int, "Accounts": list[GuestAccount]})
 PermissionsWay = TypedDict("PermissionsWay", {"Through": str, "Capabilities": list[str], "Command": str, "Effect": str})
 Person = TypedDict("Person", {"name": str, "did": str, "role": str, "role_lapse": str, "admin": bool, "active": bool, "machine_user": NotRequired[str], "teams": list[str], "limits": list[str], "last_login": NotRequired[str | None]})
 PingResponse = TypedDict("PingResponse", {"Error": NotRequired[str], "RTT": NotRequired[int], "RTTMilliseconds": NotRequired[float], "Clock": NotRequired[str], "Revocations": int})
