@@ -12,7 +12,7 @@ from asgiref.sync import async_to_sync
 from django.apps import apps
 from django.conf import settings
 from django.core.cache import cache
-from django.test import Client
+from django.test import AsyncClient, Client
 from django.urls import get_resolver, resolve
 from django.utils import timezone
 
@@ -258,6 +258,12 @@ def test_guest_gets_only_the_built_in_templates(
         (tmp_path / file.name.replace("job", MARK)).write_bytes(file.read_bytes())
     assert MARK in str(site.ask(site.admin, "/dms/node/deployment/list/templates"))
     assert MARK not in str(site.ask(site.guest, "/dms/node/deployment/list/templates"))
+    # Under ASGI, the middleware and the view of a page run in different copies of the context.
+    for person in (site.guest, site.admin):
+        browser = AsyncClient()
+        browser.force_login(person.user)
+        page = async_to_sync(browser.get)("/deployments/new/").text
+        assert (f"template={MARK}" in page) is (person == site.admin)
 
 
 def test_guest_follows_only_its_own_live_groups(site: GuestScene) -> None:
