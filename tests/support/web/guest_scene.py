@@ -109,10 +109,16 @@ class GuestScene:
         image = Image.objects.create(node=node, owner=owner, brought=True, **names)
         array = add_array(1, node=node, owner=owner)
         Array.objects.filter(pk=array.pk).update(name=f"{name}-sweep")
-        times = {"when": "0 3 * * *", "next_at": now, "reckoned_at": now}
+        self.ask(
+            owner,
+            "/dms/node/deployment/schedule/set",
+            Ensemble=SMALL_JOB,
+            When="@daily",
+            Name=f"{name}-daily",
+        )
         self.ask(owner, "/dms/node/deployment/secret/set", Name=name, Secret="value")
         keys = {
-            "schedules": Schedule.objects.create(owner=owner, name=name, **times).pk,
+            "schedules": Schedule.objects.get(owner=owner).pk,
             "volumes": str(volume.pk),
             "images": str(image.pk),
             "secrets": str(Secret.objects.get(owner=owner).pk),

@@ -139,8 +139,12 @@ def test_guest_reaches_its_own_work_and_finds_nothing_of_others_there(site: Gues
         if response.status_code in (401, 403, 500):
             refused.add(key)
     assert not leaks, pformat(leaks)
-    # This sets the team.
-    assert refused == {"PATCH:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/"}
+    assert refused == {
+        "PATCH:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/",  # sets the team
+        "POST:costs/",  # signs a statement
+        "POST:login/link/<str:token>",  # the link is made up
+        "/dms/computer/invite",  # needs a token without an expiry, as a computer has
+    }
     # The same request does show the others to an administrator.
     listing = Probe("GET", "/deployments/", {}, names=False)
     admin = Client()
