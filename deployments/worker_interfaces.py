@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
+from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.workload.model import Workload
 from deployments.exec.rules import SshCommand
@@ -313,8 +314,9 @@ class WorkerInterfaces:
     templates: TemplateStore | None = None
     # Stores the files of a Git repository for an owner, from the owner's DID.
     repository: Callable[[FileStore, Repository], FetchedCommit] | None = None
-    # Returns the digest that its registry has for the image of an execution, which may have a login. Raises Refusal.
-    digest: Callable[[Workload], str] | None = None
+    # Returns the digest that its registry has for the image of an execution, which may have a login. The registry is
+    # asked with the rights of the execution's owner. Raises Refusal.
+    digest: Callable[[Workload, Identity], str] | None = None
     # Returns the id of the image that has a name on this machine; empty if there is none, or nobody knows.
     image_id: Callable[[str], str] | None = None
     # Returns what lies in a folder of the backup of a volume, for the identity with this id. Raises Refusal.

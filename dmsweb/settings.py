@@ -292,9 +292,9 @@ CELERY_BROKER_USE_SSL = {"ssl_cert_reqs": "required"} if REDIS_URL.startswith("r
 # the work of a short task; PostgreSQL accepts only a hundred connections.
 CELERY_DB_REUSE_MAX = None if "postgresql" in DATABASES["default"]["ENGINE"] else sys.maxsize
 
-# Whether images for other sites are also pulled with the operator's registry logins (`docker login`).
+# Whether images for guests are also pulled with the operator's registry logins (`docker login`).
 REGISTRY_LOGIN_FOR_PEERS = env_bool("DMS_REGISTRY_LOGIN_FOR_PEERS", False)
-# Registries without a public address from which the engine pulls for other sites, as image names write them.
+# Registries without a public address from which the engine pulls for guests, as image names write them.
 GUEST_REGISTRIES = env_list("DMS_GUEST_REGISTRIES")
 # Off: the nodes of this process load no rules, and their owner accepts that guests reach what the machine reaches.
 FIREWALL = env_bool("DMS_FIREWALL", True)

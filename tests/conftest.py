@@ -143,6 +143,12 @@ def same_settings() -> Iterator[None]:
     os.environ.update(before)
 
 
+@pytest.fixture(params=["peer", "guest"], ids=["site", "account"])
+def guest_kind(request: pytest.FixtureRequest) -> str:
+    """Each of `Identity.GUEST_KINDS`, for `tests.support.deployments.guest_jobs.create_guest`."""
+    return request.param
+
+
 @pytest.fixture(autouse=True)
 def empty_cache() -> None:
     """Begin each test without what limits have counted in earlier ones."""

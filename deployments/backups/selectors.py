@@ -15,7 +15,7 @@ from capabilities.services import get_scoped_deployment_id
 from deployments.ensemble.model import AllocationSpec, AllocationType, BackupSpec
 from deployments.formats.bundle import MANAGED_VOLUMES
 from deployments.models import START_REQUESTED, Allocation, VolumeBackup
-from deployments.transfers.services import explain_copy_blocker, require_transfer_support
+from deployments.transfers.services import explain_keeping_blocker, require_transfer_support
 from deployments.versions.selectors import find_readable_ensemble, load_version_allocations
 from deployments.volumes.selectors import map_mounting_allocations
 from node.backups.models import Snapshot
@@ -114,7 +114,7 @@ def find_excluding_service(volume: Volume) -> str:
 
 def explain_backup_blocker(volume: Volume) -> str:
     """Return why no backup of a volume can be made; empty if one can."""
-    if reason := explain_copy_blocker(volume):
+    if reason := explain_keeping_blocker(volume):
         return reason
     if volume.node.left_at:
         return "its machine has left the site"
@@ -131,9 +131,9 @@ def explain_backup_blocker(volume: Volume) -> str:
 
 
 def _list_included_volumes() -> list[Volume]:
-    """Return the whole volumes of this site's people that nobody leaves out. Other sites save their own."""
+    """Return the whole volumes of this site's people that nobody leaves out. Guests save their own."""
     rows = Volume.objects.filter(delete_wanted=False, incoming_at=None).exclude(
-        owner__kind=Identity.Kind.PEER
+        owner__kind__in=Identity.GUEST_KINDS
     )
     rows = rows.exclude(name__in=MANAGED_VOLUMES).select_related("node", "owner")
     return [row for row in rows.order_by("pk") if not find_backup_excluder(row)]

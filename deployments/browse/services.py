@@ -19,6 +19,7 @@ from deployments.exec.services import (
     EXEC,
     close_exec_session,
     create_exec_session,
+    find_session_rate_limit,
     open_exec_session,
     record_exec_progress,
 )
@@ -125,6 +126,7 @@ class FileBrowser:
 def _stream_output(terminal: Terminal, session: ExecSession, leave_out: Callable[[str], None]) -> Chunks:
     """Yield the output, and record the end of the session, also if nobody reads on."""
     code, count, seen, stderr = None, 0, time.monotonic(), b""
+    rate_limit = find_session_rate_limit(session)
     try:
         while (piece := terminal.read()) is not None:
             name, chunk = piece
@@ -132,6 +134,8 @@ def _stream_output(terminal: Terminal, session: ExecSession, leave_out: Callable
                 stderr += chunk[: NUMBERS.exec_command_max_bytes - len(stderr)]
                 continue
             count += len(chunk)
+            if rate_limit:
+                rate_limit.delay(len(chunk))
             yield chunk
             if time.monotonic() - seen > SEEN_S:
                 seen = time.monotonic()

@@ -24,6 +24,7 @@ from deployments.code.selectors import CodeVersion, get_code_version
 from deployments.exec.services import EXEC
 from deployments.formats.archives import END, build_entry_header, coalesce_chunks, round_up_to_blocks
 from deployments.formats.entries import FILE, ROOT, BundleEntry, decode_file_name
+from deployments.lending.transfer_rate import GuestRateLimit
 from deployments.logs.responses import DOWNLOADS, ThreadedChunkStream
 from deployments.scripts.dependencies import READ_MAX_BYTES
 from deployments.scripts.local_path import LOCAL_PATH_VARIABLE
@@ -103,7 +104,7 @@ class CodeArchiveView(APIView):
     def get(self, request: Request) -> HttpResponseBase:
         """Download a job's upload as a tar archive, with the versions of its packages in `.dms-versions.txt`."""
         code, identity = _get_requested_code(request), get_caller_identity(request)
-        chunks = coalesce_chunks(pack_code(code))
+        chunks = GuestRateLimit.for_site_files(identity).throttle(coalesce_chunks(pack_code(code)))
         response = CheckedStream(
             ThreadedChunkStream(chunks, threading.Event(), DOWNLOADS.acquire((identity.pk,))),
             check=lambda caller: _find_access_refusal(caller, code.job.pk),

@@ -77,6 +77,8 @@ def _explain_own_only(
     owner: Identity, machines: Machines, team_id: int | None, ensemble: Ensemble | None
 ) -> str:
     """Return why the work may use no other site, whatever is accepted; empty if it may."""
+    if owner.is_guest:
+        return f"{OWN_ONLY_MESSAGE}, because {owner} is a guest here"
     if machines is Machines.OWN:
         return f"{OWN_ONLY_MESSAGE}, as was chosen for it"
     if ensemble is not None and (dataset := find_site_only_dataset(owner, ensemble)):

@@ -13,7 +13,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.datasets.selectors import can_dataset_leave_site
 from deployments.models import Dataset, DatasetCopy, DatasetVersion
 from deployments.transfers.progress import list_writing_deployments
-from deployments.transfers.services import explain_copy_blocker
+from deployments.transfers.services import explain_keeping_blocker
 from deployments.volumes.disk_limits import list_free_disk_by_limit
 from deployments.worker_interfaces import WORKER_INTERFACES, FileStore
 from node.hosts.selectors import get_leader_node
@@ -30,7 +30,7 @@ FORGET: Final = "/dms/deployment/volume/forget"
 
 def require_publishable_volume(volume: Volume) -> None:
     """Raise Refusal unless a volume can be read as it is."""
-    if reason := explain_copy_blocker(volume):
+    if reason := explain_keeping_blocker(volume):
         raise Refusal("not_published", f"the volume {volume.name} cannot be published: {reason}", status=409)
     if writers := list_writing_deployments(volume):
         text = f"{', '.join(writers)} may write to the volume {volume.name}"

@@ -14,7 +14,8 @@ from django.db.models.functions import Coalesce
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from capabilities.rules.statements import Statement
+from capabilities.rules.refusal import Refusal
+from capabilities.rules.statements import PlainText, Statement
 from capabilities.selectors import get_site_context
 from capabilities.statement_columns import load_reason
 from deployments import models
@@ -28,6 +29,7 @@ from deployments.bids.services.constraints import list_failed_starts
 from deployments.bids.services.rounds import load_largest_offer
 from deployments.engine.facts import BiddingState, DeploymentFacts, DeploymentProblem, RoundOpen
 from deployments.engine.rules import losses
+from deployments.engine.rules.phases import Phase
 from deployments.engine.subjects import Instance, JobFacts, MachineFacts, PartFacts, Predecessor
 from deployments.engine.update.active_update import find_last_move_time, load_update_facts
 from deployments.lending.pauses import find_evicting_pauses
@@ -35,6 +37,7 @@ from deployments.machines.selectors import find_offline_sleeper
 from deployments.models import EXPECTED_TO_RUN, Deployment
 from deployments.queue.services.queue import explain_lost_permission
 from deployments.remote.rules import LOST_TIMEOUT, explain_wait, find_pause_reason, parse_refusal_reasons
+from deployments.remote.services.bids import require_would_bid
 from deployments.rules.failures import (
     ENDED_BY_PROVIDER,
     GIVEN_BACK,
@@ -68,7 +71,7 @@ from deployments.versions.selectors import (
 from node.hosts.selectors import get_leader_node
 from node.models import Node
 from node.peers.selectors.names import SiteNames
-from node.profile.rules.preferences import GUEST_HOURS, is_guest, is_within_hours
+from node.profile.rules.preferences import GUEST_HOURS, is_bound_to_hours, is_within_hours
 from node.workers.downtime import measure_downtime_s
 from node.workers.selectors import find_listening_start
 
@@ -169,6 +172,8 @@ def _build_facts(
         facts = replace(facts, setbacks=ended_rounds)
     if facts.is_single_job and any(instance.cause in START_CAUSES for instance in instances):
         facts = _mark_failed_starts(deployment, facts)
+    if rows and rows[0].owner__kind == Identity.Kind.GUEST and not facts.asleep:
+        facts = _mark_refused_starts(deployment, facts)
     if any(instance.cause in OUTGROWN for instance in instances):
         facts = replace(facts, largest_offer=load_largest_offer(deployment))
     if facts.waking and (sleeper := find_offline_sleeper(deployment)):
@@ -192,6 +197,26 @@ def _mark_failed_starts(deployment: Deployment, facts: DeploymentFacts) -> Deplo
     keys = {start.key for start in starts if may_leave or start.desired == Desired.RETIRE}
     marked = (replace(instance, tries_elsewhere=instance.key in keys) for instance in facts.instances)
     return replace(facts, instances=tuple(marked))
+
+
+def _mark_refused_starts(deployment: Deployment, facts: DeploymentFacts) -> DeploymentFacts:
+    """Return the facts in which the ended instances of a guest account start again only if their nodes would bid.
+
+    For the work of another site, `deployments.engine.admission` checks this.
+    """
+    keys = {instance.key for instance in facts.list_in_phase(Phase.RESUMING)}
+    if not keys:
+        return facts
+    try:
+        require_would_bid(deployment.owner, deployment, list(deployment.instances.filter(pk__in=keys)))
+    except Refusal as refusal:
+        reason = PlainText(refusal.detail)
+        marked = (
+            replace(instance, start_refusal=reason) if instance.key in keys else instance
+            for instance in facts.instances
+        )
+        return replace(facts, instances=tuple(marked))
+    return facts
 
 
 def _load_group_failures(deployment: Deployment, facts: DeploymentFacts) -> dict[str, tuple[datetime, ...]]:
@@ -230,7 +255,7 @@ def _build_instances(
     if evicting_nodes := {row.node_id for row in rows if row.evicted}:
         for key in Node.objects.filter(pk__in=evicting_nodes, onboarding=None).values_list("pk", flat=True):
             machines[key] = replace(machines[key], offboarded=True)
-    if rows and rows[0].owner__kind == Identity.Kind.PEER:
+    if rows and rows[0].owner__kind in Identity.GUEST_KINDS:
         for key, pause in find_evicting_pauses(deployment, now).items():
             reason = pause.explain_eviction(machines[key].name, now)
             machines[key] = replace(machines[key], reclaimed=True, reclaim_reason=reason)
@@ -320,7 +345,7 @@ def _build_machine(deployment: Deployment, key: UUID, columns: Sequence[Any], no
         removed=node is not None and node.removed_at is not None,
         moves_services=drain_moves_services and drain_deadline is None,
         draining=draining_at is not None,
-        reclaimed=drain_expired or (outside_guest_hours and is_guest(hours, deployment.owner.did)),
+        reclaimed=drain_expired or (outside_guest_hours and is_bound_to_hours(hours, deployment.owner.did)),
     )
 
 

@@ -90,6 +90,7 @@ class Instance:
     begun: bool = False  # its node was asked for an attempt
     has_run: bool = False  # one of its attempts has started
     tries_elsewhere: bool = False  # its machine could not start it, and another one may
+    start_refusal: Statement | None = None  # why its machine does not start this guest's instance again now
     prepared: bool = False
     up_at: datetime | None = None
     health: str = HealthState.NONE

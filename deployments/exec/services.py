@@ -27,6 +27,7 @@ from deployments.addresses.rules import hash_access_secret
 from deployments.browse.rules import CHANGING, LISTING, POLLED, describe_file_action
 from deployments.exec.rules import AUDIT_CHARS, SshCommand, describe_session_end, format_command_line
 from deployments.exec.selectors import AllocationEndedError, find_stop_reason
+from deployments.lending.transfer_rate import GuestRateLimit
 from deployments.models import Allocation, ExecSession, SshLogin
 from deployments.rules import states
 from deployments.rules.events import EventKind
@@ -160,6 +161,12 @@ def open_exec_session(ticket: str, identity: Identity) -> ExecSession:
     if (kept := mask_env_values(session.command)) != session.command:
         ExecSession.objects.filter(pk=session.pk).update(command=kept)
     return session
+
+
+def find_session_rate_limit(session: ExecSession) -> GuestRateLimit | None:
+    """Return the machine's limit for guests if an open session transfers files."""
+    target = session.allocation or session.volume
+    return GuestRateLimit(target.node_id, session.owner) if target and session.files else None
 
 
 def _with_relations(rows: QuerySet[ExecSession]) -> QuerySet[ExecSession]:

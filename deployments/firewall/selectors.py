@@ -101,7 +101,9 @@ class _EgressResolver:
             egress = Egress() if get_firewall_status(self._node).waived_by_owner else egress
         if not egress.guarded:
             return egress
-        openings = (*egress.openings, *self._iter_local_openings(rows), *self._list_remote_openings(rows))
+        # The work of a guest account has no part on another site, whatever its variables claim.
+        remote = [] if deployment.owner.is_guest_account else self._list_remote_openings(rows)
+        openings = (*egress.openings, *self._iter_local_openings(rows), *remote)
         return Egress(egress.reach, tuple(dict.fromkeys(openings)))
 
     def _iter_local_openings(self, rows: Sequence[_Instance]) -> Iterator[FirewallOpening]:

@@ -86,9 +86,8 @@ def delete_disk_image(identity: Identity, name: str) -> VmImage:
 
 def find_disk_image(identity: Identity, name: str, stored_owner: str = "") -> VmImage | None:
     """Return the image that `NAME` or `OWNER/NAME` means. Raise Refusal if that is ambiguous."""
-    return filter_by_owned_name(
-        VmImage.objects.all(), identity, name, what="disk images", stored_owner=stored_owner
-    ).first()
+    rows = VmImage.objects.filter(owner=identity) if identity.is_guest else VmImage.objects.all()
+    return filter_by_owned_name(rows, identity, name, what="disk images", stored_owner=stored_owner).first()
 
 
 def list_disk_image_names(ensemble: Ensemble) -> set[str]:

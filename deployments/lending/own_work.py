@@ -7,7 +7,7 @@ from capabilities.config.numbers import NUMBERS
 from deployments.bids.services.bidding import offers, sum_node_resources
 from deployments.bids.services.constraints import build_deployment_bid_request
 from deployments.ensemble.model import Ensemble
-from deployments.lending.pauses import is_guest_site
+from deployments.lending.pauses import must_give_way
 from deployments.models import Deployment
 from node.machines.rules.gpu_state import make_gpu_key
 from node.machines.rules.resources import Resources
@@ -36,7 +36,7 @@ def find_blocking_guest_gpus(
 ) -> GuestGpus | None:
     """Return cards of an interruptible machine without whose guests one of these ensemble nodes would fit."""
     names = [name for name in unplaced if sum_node_resources(ensemble.nodes[name], ensemble).gpus]
-    if not names or is_guest_site(deployment.owner):
+    if not names or must_give_way(deployment.owner):
         return None
     working = Node.objects.filter(draining_at=None, lost_at=None, left_at=None)
     for node in working.filter(**{f"preferences__{INTERRUPTIBLE}": True}).order_by("created_at"):
@@ -56,7 +56,7 @@ def find_blocking_guest_gpus(
 def _choose_cards(node: Node, parts: Sequence[Resources]) -> frozenset[str]:
     cards: dict[LedgerHolder, set[str]] = {}
     for line in Reservation.objects.filter(node=node).select_related("owner").order_by("created_at"):
-        if line.gpus and is_guest_site(line.owner):
+        if line.gpus and must_give_way(line.owner):
             holder = LedgerHolder(line.owner_id, line.deployment_id)
             cards.setdefault(holder, set()).update(map(make_gpu_key, read_row_resources(line).gpus))
     leaving = set(cards)

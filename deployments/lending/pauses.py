@@ -25,15 +25,15 @@ def list_pauses(now: datetime) -> list[LendingPause]:
     )
 
 
-def is_guest_site(owner: Identity) -> bool:
-    """Say whether pauses concern an owner of work. They never concern this site's own people."""
-    return owner.kind == Identity.Kind.PEER and not is_root(owner)
+def must_give_way(owner: Identity) -> bool:
+    """Say whether the work of an owner gives way to the machine's owner: that of every guest who is no root here."""
+    return owner.is_guest and not is_root(owner)
 
 
 def list_pauses_for_owner(owner: Identity, now: datetime) -> list[LendingPause]:
     """Return the pauses that concern the work of this owner."""
-    pauses = list_pauses(now) if owner.kind == Identity.Kind.PEER else []
-    return pauses if pauses and is_guest_site(owner) else []
+    pauses = list_pauses(now) if owner.is_guest else []
+    return pauses if pauses and must_give_way(owner) else []
 
 
 def find_refusal_reason(
@@ -55,7 +55,7 @@ def find_evictions(
     pauses = [pause for pause in list_pauses(now) if pause.evicts]
     if not pauses:
         return
-    guests = instances.filter(node__site="", owner__kind=Identity.Kind.PEER).exclude(
+    guests = instances.filter(node__site="", owner__kind__in=Identity.GUEST_KINDS).exclude(
         status__in=ALLOCATION_TERMINAL
     )
     for instance in guests.select_related("owner").defer("spec"):
@@ -63,7 +63,7 @@ def find_evictions(
         pause = next(
             (pause for pause in pauses if pause.covers(instance.node_id) and pause.gpu in cards), None
         )
-        if pause is not None and is_guest_site(instance.owner):
+        if pause is not None and must_give_way(instance.owner):
             yield instance, pause
 
 
@@ -74,7 +74,7 @@ def find_evicting_pauses(deployment: Deployment, now: datetime) -> dict[UUID, Le
 
 def find_guest_grace_s(instance: Allocation) -> float:
     """Return the most seconds that an instance may keep the machine's owner waiting."""
-    return get_guest_grace_s(instance.node.preferences) if is_guest_site(instance.owner) else math.inf
+    return get_guest_grace_s(instance.node.preferences) if must_give_way(instance.owner) else math.inf
 
 
 def find_eviction_grace_s(instance: Allocation, now: datetime) -> float:

@@ -1,17 +1,21 @@
-"""Limits the rate at which a machine exchanges files with the sites of its guests."""
+"""Limits the rate at which a machine exchanges files with its guests."""
 
+import asyncio
 import math
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from typing import Final
 from uuid import UUID
+
+from channels.db import database_sync_to_async
 
 from capabilities.limits.buckets import SharedBuckets
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from deployments.lending.pauses import is_guest_site
+from deployments.lending.pauses import must_give_way
 from node.models import Node
 from node.profile.rules.preferences import get_guest_bytes_per_s
+from node.selectors import get_local_node_ids
 from node.workers.stopping import sleep_unless_stopping
 
 # A running transfer follows a changed preference after at most so long.
@@ -26,7 +30,12 @@ class GuestRateLimit:
     def __init__(self, node_id: UUID, owner: Identity) -> None:
         self._node_id, self._owner = node_id, owner
         self._buckets: SharedBuckets | None = None
-        self._reload_at = 0.0
+        self._reload_at = 0.0 if owner.is_guest else math.inf
+
+    @classmethod
+    def for_site_files(cls, owner: Identity) -> GuestRateLimit:
+        """Return the limit of a transfer that concerns no instance, such as an upload: that of this machine."""
+        return cls(get_local_node_ids()[0], owner)
 
     def reserve(self, size_bytes: int, *, max_delay_s: float = math.inf) -> float:
         """Return how many seconds to wait before these bytes travel. Raise Refusal if others wait too long already."""
@@ -41,10 +50,27 @@ class GuestRateLimit:
         return delay_s
 
     def throttle(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
-        """Yield the chunks no faster than the limit allows."""
-        for chunk in chunks:
-            sleep_unless_stopping(self.reserve(len(chunk)))
-            yield chunk
+        """Return the chunks, which come no faster than the limit allows. Closing the result closes their source."""
+        source = iter(chunks)
+        return self._iter_delayed(source) if self._owner.is_guest else source
+
+    def _iter_delayed(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
+        try:
+            for chunk in chunks:
+                self.delay(len(chunk))
+                yield chunk
+        finally:
+            if isinstance(chunks, Generator):
+                chunks.close()
+
+    def delay(self, size_bytes: int) -> None:
+        """Wait until these bytes may travel."""
+        sleep_unless_stopping(self.reserve(size_bytes))
+
+    async def adelay(self, size_bytes: int) -> None:
+        """Do the same without blocking the event loop."""
+        if not self.is_inactive():
+            await asyncio.sleep(await database_sync_to_async(self.reserve)(size_bytes))
 
     def delay_response(self, size_bytes: int) -> None:
         """Wait until a response with these bytes may travel. Raise Refusal if its receiver would not wait so long."""
@@ -59,6 +85,6 @@ class GuestRateLimit:
             self._reload_at = time.monotonic() + RELOAD_S
             node = Node.objects.filter(pk=self._node_id).only("preferences").first()
             rate = get_guest_bytes_per_s(node.preferences) if node else 0.0
-            is_limited = rate and is_guest_site(self._owner)
+            is_limited = rate and must_give_way(self._owner)
             self._buckets = SharedBuckets("guest-transfers", rate, burst=rate) if is_limited else None
         return self._buckets

@@ -175,7 +175,8 @@ def list_lending_sites(*, refresh: bool) -> list[PoolSite]:
     """Return the sites that lend to this one, by name. With `refresh`, wait for new answers first."""
     peers = list(
         Peer.objects.filter(
-            did__in=select_sites_for_bids(_build_minimal_request())[0], agreement_ended_at=None
+            did__in=select_sites_for_bids(_build_minimal_request(), get_site_identity())[0],
+            agreement_ended_at=None,
         )
     )
     if due := [peer for peer in peers if refresh and cache.add(f"pool-asked:{peer.did}", 1, ASK_EVERY_S)]:

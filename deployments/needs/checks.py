@@ -301,7 +301,7 @@ def _check_drain(machines: list[Node]) -> str:
 
 
 def _check_site(pending: PendingNode, did: str, name: str) -> str:
-    target_sites, _ = select_sites_for_bids(pending.request)
+    target_sites, _ = select_sites_for_bids(pending.request, pending.work.by.owner)
     if did not in target_sites or Peer.objects.filter(did=did).exclude(blocked_at=None).exists():
         return f"it runs at {name}, which this site can no longer use"
     row = type(pending.work.by).objects.get(pk=pending.work.by.pk)  # it may have another team by now
@@ -314,7 +314,7 @@ def _check_site(pending: PendingNode, did: str, name: str) -> str:
 
 
 def _check_any_site(pending: PendingNode) -> str:
-    target_sites, _ = select_sites_for_bids(pending.request)
+    target_sites, _ = select_sites_for_bids(pending.request, pending.work.by.owner)
     if all(_check_site(pending, did, did) for did in target_sites):
         return "no machine of this site can run it, and it may use no other site"
     return ""

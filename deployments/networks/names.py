@@ -24,7 +24,7 @@ from deployments.versions.selectors import (
     load_version_ensemble,
 )
 from node.machines.rules.executors import list_executor_names
-from node.profile.rules.preferences import GUEST_HOURS, is_guest, is_within_hours
+from node.profile.rules.preferences import GUEST_HOURS, is_bound_to_hours, is_within_hours
 from node.wake import enqueue_on_commit, format_node_queue
 
 ARRANGE_TASK = "workers.tasks.execute.arrange"
@@ -133,7 +133,7 @@ def filter_drainable_instances(keys: Collection[str]) -> set[str]:
         for key, preferences, did in rows.values_list("pk", "node__preferences", "deployment__owner__did")
         if not (hours := preferences.get(GUEST_HOURS))
         or is_within_hours(hours, now)
-        or not is_guest(hours, did)
+        or not is_bound_to_hours(hours, did)
     }
 
 

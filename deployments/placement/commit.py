@@ -112,7 +112,7 @@ def commit_placement(
                 leased=bool(node.site or deployment.site),
                 # Lost attempts may have logs under their numbers, so the new ones continue the count.
                 attempt=max(keys.attempts.get(name, 0), attempts.get(name, 0)),
-                owner_id=deployment.owner_id,
+                owner=deployment.owner,
                 node=node,
                 ensemble_node=node_name,
                 name=name,
@@ -294,8 +294,8 @@ def assign_local_ports(row: Allocation, granted: Iterable[int]) -> list[GivenPor
 
 
 def _restrict_guest_ports(row: Allocation, ports: list[GivenPort]) -> list[GivenPort]:
-    """Close the ports of another site's instance, unless the node's owner has allowed them."""
-    if ports and row.deployment.site and PUBLIC_PORTS not in load_allowance_names(row.node, row.owner):
+    """Close the ports of a guest's instance, unless the node's owner has allowed them."""
+    if ports and row.owner.is_guest and PUBLIC_PORTS not in load_allowance_names(row.node, row.owner):
         return close_ports(ports)
     return ports
 
@@ -428,7 +428,7 @@ class Neighbours:
             resources=derive_bid_resources(new.spec),
             static_ports=new.static_ports,
             dynamic_ports=len(dynamic_ports),
-            own=not deployment.site,
+            own=not deployment.owner.is_guest,
             port_names=tuple(
                 "\0".join((*port_key, f"{port.private}/{port.protocol}")) for port in dynamic_ports
             ),

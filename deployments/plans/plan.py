@@ -143,7 +143,7 @@ def collect_preview_bids(
             PLAN_ENSEMBLE_ID,
             0,
             now,
-            fitting.compute_spare_capacity(),
+            fitting.compute_spare_capacity(own=not owner.is_guest),
             hosts[node.pk],
             resolve_container_rights(node, owner),
         )
@@ -164,7 +164,7 @@ def collect_preview_bids(
                 )
     if own_site:
         return priced, reasons
-    target_sites, silent = select_sites_for_bids(requested)
+    target_sites, silent = select_sites_for_bids(requested, owner)
     if own_only:
         return priced, reasons + ([build_own_only_reason(own_only)] if target_sites or silent else [])
     if not (peers := list(Peer.objects.filter(did__in=target_sites))):

@@ -18,6 +18,7 @@ from capabilities.caller import get_caller_address, get_caller_identity
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.formats.archives import coalesce_chunks
+from deployments.lending.transfer_rate import GuestRateLimit
 from deployments.logs.responses import DOWNLOADS, ThreadedChunkStream, format_safe_file_stem
 from deployments.models import Allocation, Deployment, ResultsVersion
 from deployments.results.copies import find_offline_results
@@ -127,8 +128,9 @@ def build_checked_stream(
     allocation: Allocation, identity: Identity, chunks: Iterator[bytes], content_type: str
 ) -> HttpResponseBase:
     """Return a download that ends when the caller loses the right to the allocation's files."""
+    chunks = GuestRateLimit(allocation.node_id, identity).throttle(coalesce_chunks(chunks))
     response = CheckedStream(
-        ThreadedChunkStream(coalesce_chunks(chunks), threading.Event(), DOWNLOADS.acquire((identity.pk,))),
+        ThreadedChunkStream(chunks, threading.Event(), DOWNLOADS.acquire((identity.pk,))),
         check=partial(find_allocation_refusal, allocation_id=allocation.pk, path=READ_RESULTS),
         content_type=content_type,
     )

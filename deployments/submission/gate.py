@@ -263,7 +263,7 @@ def require_allowances(request: AdmissionRequest) -> None:
 def may_run_elsewhere(owner: Identity, ensemble: Ensemble) -> bool:
     """Return whether other nodes or sites may run a part of the ensemble; each checks its allowances when it bids."""
     bid_request = build_ensemble_bid_request(owner, ensemble, derive_deployment_name(ensemble))
-    reachable_sites, silent_sites = select_sites_for_bids(bid_request)
+    reachable_sites, silent_sites = select_sites_for_bids(bid_request, owner)
     if reachable_sites or (silent_sites and is_p2p_host_up()):
         return True
     return Node.objects.count() > 1

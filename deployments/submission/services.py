@@ -264,7 +264,7 @@ def list_submission_warnings(
         warnings += list_restriction_warnings(restricted_nodes, owner)
         if not own_only:
             bid_request = build_ensemble_bid_request(owner, ensemble, derive_deployment_name(ensemble))
-            reachable_sites, _ = select_sites_for_bids(bid_request)
+            reachable_sites, _ = select_sites_for_bids(bid_request, owner)
             if reachable_sites:
                 warnings.append(MAY_BE_TIGHT)
     return tuple(warnings)
@@ -278,7 +278,7 @@ def _list_possible_home_router_warnings(owner: Identity, ensemble: Ensemble) -> 
     pinned_peers = {node.peer for node in bid_request.nodes}
     if bid_request.site or (len(pinned_peers) == 1 and all(pinned_peers)):
         return []
-    asked_sites, _ = select_sites_for_bids(bid_request)
+    asked_sites, _ = select_sites_for_bids(bid_request, owner)
     return list_home_router_warnings({"", *(sites_behind_routers.keys() & asked_sites)})
 
 

@@ -105,7 +105,7 @@ class TagResolver:
         close_database_connection()
         try:
             if WORKER_INTERFACES.digest is None or not DIGEST.fullmatch(
-                digest := WORKER_INTERFACES.digest(workload)
+                digest := WORKER_INTERFACES.digest(workload, self._owner)
             ):
                 raise Refusal("tag_unknown", "the container engine of this site does not tell")
         except Refusal as refusal:
@@ -295,7 +295,7 @@ class RevisionBuilder:
         images = [PinnedImage.parse(row.image) for row in rows if row.image]
         if self._triggers is ChangeTriggers.TAGS and has_mutable_tag(submitted):
             causes += self._tags.describe_moved_tags(spec, images)
-        if self._triggers is ChangeTriggers.SECRETS and was_image_rebuilt(spec, rows):
+        if self._triggers is ChangeTriggers.SECRETS and was_image_rebuilt(self._deployment.owner, spec, rows):
             causes.append(f"the image {spec.workload.image} was built again")
         if self._triggers is ChangeTriggers.EARLIER_IMAGE and self._ran_another_image(spec, old, images):
             causes.append("that version ran another image")
@@ -391,11 +391,14 @@ def _is_fixed(image: str) -> bool:
     return bool("@" in image or image.startswith((OWN, BUILT)) or ID.fullmatch(image))
 
 
-def was_image_rebuilt(spec: AllocationSpec, instances: Sequence[Allocation]) -> bool:
+def was_image_rebuilt(owner: Identity, spec: AllocationSpec, instances: Sequence[Allocation]) -> bool:
     """Say whether somebody has given the name of an allocation's image to another one, on the host node by hand.
 
-    An image that the site has pulled for other work does not count.
+    An image that the site has pulled for other work does not count. Nor does any for a guest, to whom the name may
+    mean another image than to the machine's owner.
     """
+    if owner.is_guest:
+        return False
     if not spec.abilities.uses_container_images or spec.workload.build or _is_fixed(spec.workload.image):
         return False
     ran = {

@@ -16,6 +16,7 @@ from capabilities.statement_columns import build_reason_columns
 from deployments.formats.bundle import CACHES_VOLUME, FILES_VOLUME, MANAGED_VOLUMES
 from deployments.models import Transfer, Update, VolumeBackup
 from deployments.remote.services.routing import route_to_site
+from deployments.rules.consent import OWN_ONLY
 from deployments.rules.states import TRANSFER_OPEN, TransferState
 from deployments.services.stop import ADVANCE_TASK
 from deployments.transfers import incoming
@@ -81,6 +82,9 @@ def require_transferable(volume: Volume, target: Node, *, replace: bool = False,
         raise Refusal(
             "same_place", text, status=409, hint="name another machine, or give the copy another name"
         )
+    if target.site and owner.is_guest:
+        text = f"the volume {volume.name} belongs to a guest, who may use only the machines of this site"
+        raise Refusal(OWN_ONLY, text, status=409)
     for node in (volume.node, target):
         require_transfer_support(node)
     require_transfer_target(target, owner, name, volume.used_bytes, replace=replace)
@@ -126,6 +130,12 @@ def explain_copy_blocker(volume: Volume) -> str:
         (volume.owner and volume.owner.kind == Identity.Kind.PEER, "it belongs to another site"),
     )
     return next((reason for holds, reason in reasons if holds), "")
+
+
+def explain_keeping_blocker(volume: Volume) -> str:
+    """Return why this site makes neither a backup nor a dataset of a volume; empty if its row has no reason."""
+    is_guests = volume.owner is not None and volume.owner.is_guest
+    return "it belongs to a guest" if is_guests else explain_copy_blocker(volume)
 
 
 def require_transfer_support(node: Node) -> None:

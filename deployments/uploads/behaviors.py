@@ -79,7 +79,9 @@ def files_missing(call: Call, request: PartNames) -> MissingParts:
 def files_add(call: Call, request: AddParts) -> Stored:
     """Store chunks of the caller's files."""
     require_free_disk()
-    return Stored(chunks=open_store_for_upload(call.invoker).add_all(request.content()))
+    if chunks := request.content():
+        GuestRateLimit.for_site_files(call.invoker).delay_response(sum(map(len, chunks)))
+    return Stored(chunks=open_store_for_upload(call.invoker).add_all(chunks))
 
 
 @behavior("/dms/node/deployment/files/complete", request=BundleRequest, response=BundleResponse)

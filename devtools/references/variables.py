@@ -160,14 +160,14 @@ GROUPS: dict[str, list[Variable]] = {
         ),
         V(
             "DMS_REGISTRY_LOGIN_FOR_PEERS",
-            "`1` lets workloads of other sites pull images with your `docker login`.",
+            "`1` lets guests pull images with your `docker login`.",
             "off",
         ),
         V(
             "DMS_GUEST_REGISTRIES",
             "The "
             "[registries in your private network](../site/machine-settings.md#images-and-registries) "
-            "from which workloads of other sites may pull.",
+            "from which guests may pull.",
         ),
         V(
             "DMS_FIREWALL",
@@ -193,15 +193,14 @@ GROUPS: dict[str, list[Variable]] = {
         ),
         V(
             "DMS_DOCKER_SUBNETS",
-            "The address range for "
-            "[subnets that other sites choose](../services/addresses-and-ssh.md#subnets).",
+            "The address range for [subnets that guests choose](../services/addresses-and-ssh.md#subnets).",
             "`10.213.0.0/16`",
         ),
         V(
             "DMS_PORT_OWN_FROM",
             "The lowest public port for the site's own users, unless a preference sets it.",
         ),
-        V("DMS_PORT_RANGE_FROM", "The lowest public port for other sites, unless a preference sets it."),
+        V("DMS_PORT_RANGE_FROM", "The lowest public port for guests, unless a preference sets it."),
         V("DMS_PORT_RANGE_TO", "The highest public port, unless a preference sets it."),
         V(
             "DMS_PORTS_BIND",

@@ -29,6 +29,7 @@ from capabilities.limits.supplies import SharedSupply
 from capabilities.rules.refusal import Refusal
 from deployments.formats.bundle import CHUNKS_PER_REQUEST_MAX
 from deployments.formats.entries import BUNDLE_CHUNK_BYTES
+from deployments.lending.transfer_rate import GuestRateLimit
 from deployments.sharing.checks import find_capability_refusal
 from deployments.uploads.services import open_store_for_upload
 from deployments.worker_interfaces import FileStore
@@ -107,13 +108,15 @@ class UploadMiddleware:
             return message
 
         try:
-            access, store = await loop.run_in_executor(self._threads, _authorize_upload, scope, is_archive)
+            access, store, rate_limit = await loop.run_in_executor(
+                self._threads, _authorize_upload, scope, is_archive
+            )
             store_body = _store_archive_body if is_archive else self._store_chunk_body
             with await UPLOADS.ahold_slot((access.identity.pk,)):
                 async with cancel_when_access_ends(
                     build_access_recheck(access, partial(find_capability_refusal, path=ADD)), [access.user]
                 ):
-                    document = await store_body(store, receive_counted)
+                    document = await store_body(store, receive_counted, rate_limit)
         except Exception as error:  # noqa: BLE001 - `of` logs unexpected errors
             refusal = problems.convert_to_refusal(error)
             with suppress(BodyRefusedError):
@@ -128,16 +131,18 @@ class UploadMiddleware:
             return
         await send_asgi_json(send, 201 if is_archive else 200, document, b"application/json")
 
-    async def _store_chunk_body(self, store: FileStore, receive: Receive) -> object:
+    async def _store_chunk_body(
+        self, store: FileStore, receive: Receive, rate_limit: GuestRateLimit
+    ) -> object:
         names: list[str] = []
-        async for batch in _batch_chunks(read_upload_chunks(receive)):
+        async for batch in _batch_chunks(read_upload_chunks(receive), rate_limit):
             names += await asyncio.get_running_loop().run_in_executor(
                 self._threads, _store_chunks, store, batch
             )
         return {"Parts": names}
 
 
-async def _store_archive_body(store: FileStore, receive: Receive) -> Upload:
+async def _store_archive_body(store: FileStore, receive: Receive, rate_limit: GuestRateLimit) -> Upload:
     """Unpack the body in a thread of its own, which asks for each block when it needs it."""
     loop, cancelled = asyncio.get_running_loop(), threading.Event()
 
@@ -151,7 +156,7 @@ async def _store_archive_body(store: FileStore, receive: Receive) -> Upload:
 
     thread = ThreadPoolExecutor(1, "archive")
     try:
-        return await loop.run_in_executor(thread, _store_archive, store, read_body())
+        return await loop.run_in_executor(thread, _store_archive, store, rate_limit.throttle(read_body()))
     finally:
         cancelled.set()
         thread.shutdown(wait=False)
@@ -203,9 +208,12 @@ async def read_upload_chunks(receive: Receive) -> AsyncIterator[bytes]:
         raise Refusal("invalid_request", "the body ends in the middle of a chunk")
 
 
-async def _batch_chunks(incoming: AsyncIterator[bytes]) -> AsyncIterator[list[bytes]]:
+async def _batch_chunks(
+    incoming: AsyncIterator[bytes], rate_limit: GuestRateLimit
+) -> AsyncIterator[list[bytes]]:
     batch, size = list[bytes](), 0
     async for chunk in incoming:
+        await rate_limit.adelay(len(chunk))
         batch.append(chunk)
         size += len(chunk)
         if size >= BATCH_BYTES or len(batch) >= CHUNKS_PER_REQUEST_MAX:
@@ -227,8 +235,8 @@ def _take_bytes(buffer: deque[memoryview], size: int) -> bytes:
     return b"".join(pieces)
 
 
-def _authorize_upload(scope: Scope, is_archive: bool) -> tuple[UserAccess, FileStore]:
-    """Return the caller's access and store; raise the refusal of the behavior if there is one."""
+def _authorize_upload(scope: Scope, is_archive: bool) -> tuple[UserAccess, FileStore, GuestRateLimit]:
+    """Return the caller's access, store and rate limit; raise the refusal of the behavior if there is one."""
     try:
         plain = ASGIRequest(scope, io.BytesIO())
         SessionMiddleware(lambda _: HttpResponse()).process_request(plain)
@@ -248,7 +256,11 @@ def _authorize_upload(scope: Scope, is_archive: bool) -> tuple[UserAccess, FileS
         )
         if is_archive and (refusal := find_capability_refusal(identity, path=COMPLETE)):
             raise refusal
-        return get_request_access(request), open_store_for_upload(identity)
+        return (
+            get_request_access(request),
+            open_store_for_upload(identity),
+            GuestRateLimit.for_site_files(identity),
+        )
     finally:
         close_database_connection()
 

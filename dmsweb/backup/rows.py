@@ -20,6 +20,7 @@ from django.db.models import Q
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.statement_columns import build_event_columns
@@ -90,7 +91,7 @@ def collect_vm_image_files(home: Path) -> dict[str, Path]:
 def collect_uploaded_files(home: Path, results: Collection[str] = ()) -> dict[str, Path]:
     """Return the uploads that deployments need to run again, the code of jobs, and the first files of volumes.
 
-    `results` are the digests of further bundles. Those of guests are left out: they belong to other sites.
+    `results` are the digests of further bundles. Those of guests are left out.
     """
     needed = {*list_file_digests_in_use(with_results=False), *list_rollback_file_digests(), *results}
     code = {digest: derive_lasting_digest(digest) for digest in list_job_upload_digests()}
@@ -384,8 +385,9 @@ def save_running_jobs(scratch: Path, progress: Callable[[str], None]) -> Running
 
 
 def _iter_local_jobs() -> Iterator[Allocation]:
-    """Yield the site's own jobs on this machine. It has copies of those that run on others."""
+    """Yield the jobs of the site's own people on this machine. It has copies of those that run on others."""
     jobs = list_running_attempts().filter(deployment__site="", spec__results__isnull=False)
+    jobs = jobs.exclude(owner__kind__in=Identity.GUEST_KINDS)
     for job in jobs.select_related("deployment", "owner", "node__identity"):
         if job.node == local_node() and job.parsed_spec.results and job.abilities.copies_running_results:
             yield job

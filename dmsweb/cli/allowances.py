@@ -23,7 +23,7 @@ from node.allowances.rules import parse_allowance_arguments
     "whom",
     multiple=True,
     metavar="WHO",
-    help="A person, ORGANISATION/TEAM, or everybody (includes other sites). May be repeated. Default: you, or "
+    help="A person, ORGANISATION/TEAM, or everybody (includes guests). May be repeated. Default: you, or "
     "everybody for public_ports and images.",
 )
 @click.option("--withdraw", is_flag=True, help="Withdraw the permission. Running workloads continue.")

@@ -23,7 +23,7 @@ subject_option = click.option(
     "whom",
     default=GUESTS,
     metavar="WHO",
-    help="guests (all other sites), the name or DID of one site, or own (the people of this site). Default: guests.",
+    help="guests (all of them), the name or DID of one guest, or own (the people of this site). Default: guests.",
 )
 
 

@@ -38,6 +38,7 @@ from deployments.exec.services import (
     build_session_command,
     close_exec_session,
     find_exec_refusal,
+    find_session_rate_limit,
     find_ticket_site,
     is_ssh_login_revoked,
     mark_command,
@@ -45,7 +46,6 @@ from deployments.exec.services import (
     record_exec_progress,
     remember_ssh_login,
 )
-from deployments.lending.transfer_rate import GuestRateLimit
 from deployments.worker_interfaces import WORKER_INTERFACES, OpenFailedError, Terminal
 from dmsweb.addresses.meter import METER
 from dmsweb.sockets.access import (
@@ -119,16 +119,12 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
             await self._refuse(lost)
             return
         self.window = NUMBERS.files_window_bytes if self.session.files else self.window
-        self.rate_limit = self.find_rate_limit()
+        self.rate_limit = find_session_rate_limit(self.session)
         self.running = asyncio.create_task(self._run(access))
 
     def authenticate(self) -> UserAccess | PeerSiteAccess | None:
         """Return the access of the client that opened the socket."""
         return authenticate_socket(self.scope)
-
-    def find_rate_limit(self) -> GuestRateLimit | None:
-        """Return what limits the rate of the session. Nothing does for this site's own people."""
-        return None
 
     async def _run(self, access: UserAccess | PeerSiteAccess) -> None:
         """Open the terminal, run the session, and always record how it ended."""
@@ -293,8 +289,8 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
         await run_in_terminal_thread(terminal.close_input)
 
     async def _wait_for_rate_limit(self, size_bytes: int) -> None:
-        if self.rate_limit and not self.rate_limit.is_inactive():
-            await asyncio.sleep(await database_sync_to_async(self.rate_limit.reserve)(size_bytes))
+        if self.rate_limit:
+            await self.rate_limit.adelay(size_bytes)
 
     async def _run_heartbeat(self, terminal: Terminal) -> None:
         """Note every few seconds that the session is alive; raise Refusal when it has been idle for too long."""
@@ -391,8 +387,3 @@ class SiteTerminalConsumer(TerminalConsumer):
         """Return the site that got the ticket."""
         identity = find_ticket_site(self.scope["url_route"]["kwargs"]["ticket"])
         return PeerSiteAccess(identity) if identity is not None else None
-
-    def find_rate_limit(self) -> GuestRateLimit | None:
-        """Return the machine's limit for guests if the session transfers files."""
-        target = self.session.allocation or self.session.volume
-        return GuestRateLimit(target.node_id, self.session.owner) if target and self.session.files else None

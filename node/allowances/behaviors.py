@@ -35,7 +35,7 @@ class AllowanceRequest(OnNode):
         default_factory=list,
         alias="For",
         max_length=100,
-        description="Names or DIDs of people, ORGANISATION/TEAM, or everybody (includes other sites). "
+        description="Names or DIDs of people, ORGANISATION/TEAM, or everybody (includes guests). "
         "Empty: the caller, or everybody for an allowance that only guests need.",
     )
     more: list[Annotated[str, Field(max_length=640)]] = Field(

@@ -24,7 +24,7 @@ NAMED_ADMINS_MAX = 3
 
 
 def list_applicable_allowances(node: Node, requester: Identity) -> QuerySet[Allowance]:
-    """Return the allowances of a node that apply to `requester`: for another site, only those for everybody."""
+    """Return the allowances of a node that apply to `requester`: for a guest, only those for everybody."""
     return _filter_allowances(node.pk, _find_person_id(requester))
 
 
@@ -71,7 +71,7 @@ def build_allowance_hint(node: Node, requester: Identity) -> AllowanceHint:
 
 
 def build_guest_allowance_hint(name: str, option: str = "") -> AllowanceHint:
-    """Return who can give other sites an allowance on the node of this name. `option` is the command's `--node`."""
+    """Return who can give guests an allowance on the node of this name. `option` is the command's `--node`."""
     return AllowanceHint(
         EVERYBODY, f"an administrator of {name} (guests need an allowance for everybody)", option
     )
@@ -140,7 +140,7 @@ def _parse_allowance_request(
         if len(for_guests) == len(names_and_paths):
             whom = whom or [EVERYBODY]
         if {key.strip() for key in whom} != {EVERYBODY}:
-            message = f"only other sites need the allowance {for_guests[0]}"
+            message = f"only guests need the allowance {for_guests[0]}"
             reasons += (Reason("whom", message, "For", hint="give it to everybody (--for everybody)"),)
     for key in whom or [call.invoker.did]:
         try:

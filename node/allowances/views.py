@@ -74,7 +74,7 @@ class AllowanceForm(BehaviorForm):
         required=False,
         label="For",
         help_text="Names of people, or of teams as ORGANISATION/TEAM, separated by commas. Write everybody to include "
-        "other sites. Leave it empty to give the allowance to yourself, or one for guests to everybody.",
+        "guests. Leave it empty to give the allowance to yourself, or one for guests to everybody.",
     )
     choices = tuple((name, meaning.lets) for name, meaning in ALLOWANCES.items())
 

@@ -47,7 +47,7 @@ class FirewallRuleRequest(OnNode):
     reach: Literal["everything", "internet", "nothing", "usual"] | None = Field(
         None,
         alias="Reach",
-        description="usual: the internet for guests, everything for own people, and for a site that of all guests.",
+        description="usual: the internet for guests, everything for own people, and for one guest that of all.",
     )
     allow: list[Address] = Field(
         default_factory=list, alias="Allow", max_length=OPENINGS_MAX, description=f"Such as {EXAMPLES}."
@@ -71,15 +71,15 @@ class FirewallAcceptRequest(OnNode):
 
 
 class FirewallRuleItem(Message):
-    """The rule for the own people, for all guests, or for one site."""
+    """The rule for the own people, for all guests, or for one guest."""
 
-    subject: str = Field(alias="For", description="own, guests, or the DID of a site.")
+    subject: str = Field(alias="For", description="own, guests, or the DID of one guest.")
     name: str = Field(alias="Name")
     reach: Reach = Field(alias="Reach")
     usual: bool = Field(alias="Usual", description="The owner has not set the reach.")
     allowed: list[str] = Field(alias="Allowed", description="The addresses of this rule.")
     inherited: list[str] = Field(
-        alias="Inherited", description="A site has these from the rule for all guests."
+        alias="Inherited", description="One guest has these from the rule for all guests."
     )
 
 
@@ -145,7 +145,7 @@ def firewall_status(call: Call, request: OnNode) -> FirewallResponse:
     "[, withdrawn {Withdraw}][ on {Node:node}]",
 )
 def firewall_set(call: Call, request: FirewallRuleRequest) -> FirewallResponse:
-    """Change how far the workloads of guests, of one site or of the own people reach."""
+    """Change how far the workloads of all guests, of one guest or of the own people reach."""
     reach = "" if request.reach == AS_USUAL else request.reach
     update_firewall_rule(
         call.node, request.whom, reach=reach, allow=request.allow, withdraw=request.withdraw, by=call.invoker

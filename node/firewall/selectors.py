@@ -31,7 +31,7 @@ def load_firewall_rules(node: Node) -> dict[str, EgressRule]:
 
 def resolve_rule_subject(owner: Identity) -> str:
     """Return the subject whose rule counts for the work of `owner`."""
-    return owner.did if owner.kind == Identity.Kind.PEER else OWN
+    return owner.did if owner.is_guest else OWN
 
 
 def resolve_owner_egress(node: Node, owner: Identity) -> Egress:
@@ -40,7 +40,7 @@ def resolve_owner_egress(node: Node, owner: Identity) -> Egress:
 
 
 def compute_default_guest_reach() -> GuestReach:
-    """Return how far the work of a site without a rule of its own would reach on the nodes of this site."""
+    """Return how far the work of a guest without a rule of its own would reach on the nodes of this site."""
     egress_by_node = {
         node.name: Egress() if status.waived else resolve_egress(GUESTS, load_firewall_rules(node))
         for node, status in list_firewall_statuses()

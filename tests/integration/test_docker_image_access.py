@@ -32,7 +32,7 @@ from workers.images.base import REFERENCE
 
 LOGIN = {"username": "user", "password": "secret"}
 STRANGER = "did:key:stranger"
-GUEST = {"of_other_site": True, "for_other_site": True}
+GUEST = {"is_guest": True, "withholds_logins": True}
 
 
 def refusal(rig: Rig, image: str, **changes: Any) -> ExecutorError:

@@ -55,7 +55,7 @@ def test_proxy_variables_match_those_of_the_docker_client(rig, configure, per_en
 @pytest.mark.parametrize("get_proxies", [get_container_proxies, get_build_proxies])
 def test_proxy_variables_depend_on_owner_egress_and_grant(rig, configure, get_proxies):
     engine = Engine()
-    assert not any(get_proxies(engine, rig.request(of_other_site=True)).values())
+    assert not any(get_proxies(engine, rig.request(is_guest=True)).values())
     for reach in (Reach.INTERNET, Reach.NOTHING):
         assert not any(
             get_proxies(engine, rig.request(egress=Egress(reach), get_proxy_grant=ADMINISTRATOR)).values()
@@ -68,7 +68,7 @@ def test_proxy_variables_depend_on_owner_egress_and_grant(rig, configure, get_pr
 @pytest.mark.parametrize("get_proxies", [get_container_proxies, get_build_proxies])
 def test_only_an_administrator_keeps_the_variables_of_the_podman_service(rig, configure, get_proxies):
     guarded = rig.request(egress=Egress(Reach.INTERNET), get_proxy_grant=ADMINISTRATOR)
-    for request in (rig.request(of_other_site=True), guarded):
+    for request in (rig.request(is_guest=True), guarded):
         proxies = get_proxies(PODMAN, request)
         assert (proxies["http_proxy"], proxies["HTTPS_PROXY"]) == ("", "")
     proxies = get_proxies(PODMAN, rig.request())

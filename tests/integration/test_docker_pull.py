@@ -78,7 +78,7 @@ def test_image_pulled_with_a_login_runs_only_for_users_the_registry_authorizes(
             write_docker_config(config, closed.host, "user", "secret")
             rig.start(params=image_of, owner_did="did:key:first")
             # Of another site: the operator's login does not count, its own does.
-            stranger = {"owner_did": "did:key:stranger", "for_other_site": True}
+            stranger = {"owner_did": "did:key:stranger", "withholds_logins": True}
             error = refused(rig, reference, running=1, **stranger)
             assert error.cause is Cause.IMAGE_UNAUTHORIZED and "is on this machine" in error.detail
             wrong = image_of | {"registry_login": LOGIN | {"password": "wrong"}}

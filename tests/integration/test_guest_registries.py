@@ -46,7 +46,7 @@ def door() -> Iterator[Door]:
 
 def refusal(rig: Rig, image: str, *, guest: bool = True) -> ExecutorError:
     with pytest.raises(ExecutorError) as found:
-        rig.docker.start(rig.request(params={"image": image, "cmd": []}, of_other_site=guest))
+        rig.docker.start(rig.request(params={"image": image, "cmd": []}, is_guest=guest))
     return found.value
 
 
@@ -59,7 +59,7 @@ def test_image_name_of_a_guest_cannot_reach_a_local_port(rig: Rig, door: Door, h
 
 
 def test_dockerfile_of_a_guest_cannot_reach_a_local_port(rig: Rig, build: Build, door: Door) -> None:
-    request = build(f"FROM 127.0.0.1:{door.port}/tool:1\n", "true", of_other_site=True)
+    request = build(f"FROM 127.0.0.1:{door.port}/tool:1\n", "true", is_guest=True)
     with pytest.raises(ExecutorError, match="only from public addresses"):
         rig.docker.start(request)
     assert door.knocks == 0

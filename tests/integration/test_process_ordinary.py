@@ -39,7 +39,7 @@ if found.available:
         ram_bytes=32 << 20, disk_bytes=1 << 20, work_dir=pathlib.Path(home),
     )
     try:
-        executor.prepare(dataclasses.replace(request, of_other_site=True))
+        executor.prepare(dataclasses.replace(request, is_guest=True))
     except ExecutorError as error:
         answer["guest"] = error.cause
     executor.start(request)

@@ -28,8 +28,8 @@ def bench(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> It
 
 
 def test_work_of_another_site_is_refused_without_cgroups(bench: Bench) -> None:
-    with pytest.raises(ExecutorError, match="only for its own site"):
-        bench.start("true", of_other_site=True)
+    with pytest.raises(ExecutorError, match="only for its own people"):
+        bench.start("true", is_guest=True)
 
 
 @pytest.mark.parametrize(

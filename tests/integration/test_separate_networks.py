@@ -51,9 +51,9 @@ def test_subnet_may_not_overlap_the_machine_or_another_deployment(
     ):
         for step in (rig.docker.prepare, rig.docker.start):
             with pytest.raises(ExecutorError, match=f"the network fixed cannot have the subnet .*{reason}"):
-                step(sleeper(rig, network, of_other_site=guest))
+                step(sleeper(rig, network, is_guest=guest))
     assert networks_of(docker_client, rig.deployment) == []
-    address = rig.docker.start(sleeper(rig, chosen(244), of_other_site=True)).priv_addr
+    address = rig.docker.start(sleeper(rig, chosen(244), is_guest=True)).priv_addr
     assert address == "10.213.244.2"
 
 

@@ -1,6 +1,5 @@
 """A job on two lenders continues from its newest checkpoint after each kind of interruption, and never runs twice."""
 
-import time
 from dataclasses import dataclass
 
 import pytest
@@ -9,29 +8,10 @@ from capabilities.config.numbers import NUMBERS
 from tests.support.simulation.deployment import DeploymentHandle
 from tests.support.simulation.ensembles import make_job
 from tests.support.simulation.site import Site
+from tests.support.simulation.trainer import list_steps, train
 from tests.support.simulation.world import World
 
-CHECKPOINT = "/out/checkpoint"
 PAUSE = "/dms/node/onboarding/lending/pause"
-
-
-def train(container):
-    """Count steps in the checkpoint, and one more at the stop signal."""
-
-    def save():
-        container.write_file(CHECKPOINT, str(int(container.read_file(CHECKPOINT) or 0) + 1))
-        container.print(container.read_file(CHECKPOINT))
-
-    container.print(container.read_file(CHECKPOINT) or "0")
-    container.on_stop = save
-    while True:
-        save()
-        time.sleep(1)
-
-
-def list_steps(container):
-    """Return the step that the container has found, and those that it has saved."""
-    return [int(text) for _, _, text in container.log]
 
 
 @dataclass

@@ -43,7 +43,7 @@ def must_avoid_toolkit(engine: Engine, order: WorkOrder) -> bool:
     has_nvidia_gpu = any(normalize_gpu_vendor(str(gpu.get("vendor"))) == NVIDIA for gpu in order.gpus)
     if not (has_nvidia_gpu and engine.is_local):
         return False
-    has_guest_image = order.of_other_site and order.node_did != DOCTOR_NODE
+    has_guest_image = order.is_guest and order.node_did != DOCTOR_NODE
     return _are_host_devices_denied(engine) or (has_guest_image and bool(find_unsafe_toolkit_version()))
 
 

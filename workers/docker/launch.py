@@ -484,9 +484,7 @@ class ContainerLaunch:
                 if any(mark in text for mark in PORT_TAKEN):
                     request = self._request
                     port_users = (
-                        ""
-                        if request.for_other_site
-                        else describe_busy_ports(port.public for port in request.ports)
+                        "" if request.is_guest else describe_busy_ports(port.public for port in request.ports)
                     )
                     detail = f"a port is already in use on this machine: {port_users or text}"
                     raise ExecutorError(Cause.START_FAILED, detail, transient=True) from error

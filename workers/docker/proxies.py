@@ -62,9 +62,7 @@ def _hide_engine_proxies(
 
 def _may_use_proxies(request: ExecutionRequest) -> bool:
     # The variables of an emulator would not reach its virtual machine.
-    return not (
-        request.of_other_site or request.egress.guarded or get_abilities(request.executor).boots_guest
-    )
+    return not (request.is_guest or request.egress.guarded or get_abilities(request.executor).boots_guest)
 
 
 def _get_granted_proxies(engine: Engine, request: ExecutionRequest) -> tuple[dict[str, str], ProxyGrant]:

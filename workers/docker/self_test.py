@@ -85,8 +85,8 @@ def run_trial_container(
                 gpus=tuple(gpus),
                 mounts=prepare_volume_mounts(volumes, home=folder, owner_did=DOCTOR_NODE, allowances=()),
                 work_dir=folder,
-                of_other_site=True,
-                for_other_site=True,
+                is_guest=True,
+                withholds_logins=True,
             )
             executor = DockerExecutor(DOCTOR_NODE, folder, engine=engine)
             try:

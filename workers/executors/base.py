@@ -111,7 +111,7 @@ class NetworkMembership:
     networks: tuple[Network, ...] = ()
     # The addresses at which other machines may reach this one.
     hosts: tuple[IPv4Address, ...] = ()
-    # Another site has made the plan.
+    # The deployment belongs to a guest.
     guest: bool = False
     egress: Egress = Egress()
 

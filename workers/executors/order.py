@@ -156,10 +156,10 @@ class WorkOrder:
     allowances: frozenset[str] = frozenset()
     # A container gets Docker's default rights, and not the tight set.
     default_rights: bool = False
-    # A workload of another site must not use the registry logins of this machine's operator.
-    for_other_site: bool = False
-    # Another site has sent the workload.
-    of_other_site: bool = False
+    # The workload must not use the registry logins of this machine's operator.
+    withholds_logins: bool = False
+    # The workload belongs to a guest: another site, or a guest account.
+    is_guest: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -53,7 +53,7 @@ class ImageDenial(Enum):
 
     LOGIN = "was pulled with a login, or built for somebody else"
     NAMELESS = "was neither pulled nor built for you"
-    NOT_OFFERED = "its owner has not offered it to other sites"
+    NOT_OFFERED = "its owner has not offered it to guests"
 
 
 class ImageAccessStore:
@@ -107,9 +107,9 @@ def find_image_denial(
     if private.is_granted(image_id, request.owner_did):
         return None
     repositories = list_image_repositories(image)
-    if request.of_other_site and _is_offered_by_name(image, request.allowances):
+    if request.is_guest and _is_offered_by_name(image, request.allowances):
         return None
-    needs_offer = request.of_other_site and IMAGES not in request.allowances
+    needs_offer = request.is_guest and IMAGES not in request.allowances
     if private.is_granted(image_id, OWN_SITE):
         return ImageDenial.NOT_OFFERED if needs_offer else None
     if all(name.startswith(BUILT) for name in (*list_image_tags(image), *repositories)):
@@ -118,9 +118,9 @@ def find_image_denial(
         return ImageDenial.LOGIN
     if needs_offer:
         return ImageDenial.NOT_OFFERED
-    # The operator may have pulled it with their login, which does not serve other sites. A login that cannot be read
+    # The operator may have pulled it with their login, which does not serve guests. A login that cannot be read
     # counts as one.
-    if request.for_other_site and any(load_operator_login(name) != ANONYMOUS for name in repositories):
+    if request.withholds_logins and any(load_operator_login(name) != ANONYMOUS for name in repositories):
         return ImageDenial.LOGIN
     return None
 

@@ -66,7 +66,7 @@ def require_allowed_registry(image: str, allowed: Collection[str]) -> None:
     if not addresses or not all(map(is_public, addresses)):
         raise ExecutorError(
             Cause.CONFINEMENT,
-            f"this machine pulls for other sites only from public addresses, and {registry} has none; "
+            f"this machine pulls for guests only from public addresses, and {registry} has none; "
             f"its owner can allow it: DMS_GUEST_REGISTRIES={registry}",
         )
 
@@ -78,7 +78,7 @@ def ensure_image_ready(engine: Engine, request: ExecutionRequest, private: Image
 
     * `pull_policy` says when to ask the registry: `always`, `never`, or by default only for a missing image.
     * When a registry gave an image only to a login, each further owner must pull it once with their own login.
-    * People of this site use the login of the machine's operator (`docker login`). Workloads of other sites bring
+    * People of this site use the login of the machine's operator (`docker login`). Guests bring
       their own, and get images only from public registries and those that the operator has named.
     * A guest gets an image that the machine's owner has put here only if it is offered, or if its registry confirms it.
     """
@@ -193,7 +193,11 @@ def _pin_to_registry_digest(engine: Engine, request: ExecutionRequest) -> Execut
         return request
     require_allowed_registry(image, settings.GUEST_REGISTRIES)
     digest = _fetch_manifest_digest(
-        engine, image, _choose_login(request), request.cancelled, NUMBERS.docker_timeout_s
+        engine,
+        image,
+        _choose_login(request.workload, request.withholds_logins),
+        request.cancelled,
+        NUMBERS.docker_timeout_s,
     )
     pinned = f"{parse_repository_tag(image)[0]}@{digest}"
     return replace(request, workload=replace(request.workload, image=pinned))
@@ -201,8 +205,8 @@ def _pin_to_registry_digest(engine: Engine, request: ExecutionRequest) -> Execut
 
 def _pull_and_record(engine: Engine, request: ExecutionRequest, private: ImageAccessStore) -> Image:
     """Pull the image with the login that applies to its owner, and record who may use it."""
-    image, login = request.workload.image, _choose_login(request)
-    if request.of_other_site:
+    image, login = request.workload.image, _choose_login(request.workload, request.withholds_logins)
+    if request.is_guest:
         require_allowed_registry(image, settings.GUEST_REGISTRIES)
     request.progress("image 0 %")
     # Docker pulls a digest that it already knows without asking the registry.
@@ -256,7 +260,7 @@ def _is_false_claim(engine: Engine, earlier: Image, denied: ImageDenial, request
         return True
     names = (*records.list_image_tags(earlier), *_list_pull_sources(earlier))
     return (
-        request.of_other_site
+        request.is_guest
         and _parse_repository(request.workload.image) not in map(_parse_repository, names)
         and not _has_public_source(engine, earlier, request)
     )
@@ -281,10 +285,10 @@ def _disown(engine: Engine, document: Image, earlier: Image, repository: str) ->
     )
 
 
-def _choose_login(request: ExecutionRequest) -> RegistryAuth:
-    repository, _ = parse_repository_tag(request.workload.image)
-    return find_workload_login(request.workload) or (
-        ANONYMOUS if request.for_other_site else load_operator_login(repository)
+def _choose_login(workload: Workload, withholds_logins: bool) -> RegistryAuth:
+    repository, _ = parse_repository_tag(workload.image)
+    return find_workload_login(workload) or (
+        ANONYMOUS if withholds_logins else load_operator_login(repository)
     )
 
 
@@ -297,12 +301,11 @@ def find_engine_image(engine: Engine, image: str, platform: str | None = None) -
             return None
 
 
-def fetch_registry_digest(engine: Engine, workload: Workload) -> str:
+def fetch_registry_digest(engine: Engine, workload: Workload, *, withholds_logins: bool) -> str:
     """Return the digest that its registry has for the image of an execution of this site. Nothing is pulled."""
     engine.require_feature(TAGS)
-    image = workload.image
-    login = find_workload_login(workload) or load_operator_login(parse_repository_tag(image)[0])
-    return _fetch_manifest_digest(engine, image, login, lambda: False, NUMBERS.docker_public_s)
+    login = _choose_login(workload, withholds_logins)
+    return _fetch_manifest_digest(engine, workload.image, login, lambda: False, NUMBERS.docker_public_s)
 
 
 def _is_public(engine: Engine, image: str, cancelled: Callable[[], bool]) -> bool:

@@ -60,7 +60,7 @@ class ImageSupplier:
         else:
             image = self._ensure_allowed(request)
         # The name may mean another image: its tag has moved, or a guest must not get the owner's image of that name.
-        if image and (pinned or request.of_other_site):
+        if image and (pinned or request.is_guest):
             moved = (find_engine_image(self._engine, name) or {}).get("Id") != image["Id"]
             request = replace(request, image_id=str(image["Id"]) if moved else "")
         ran = PinnedImage(
@@ -95,7 +95,7 @@ class ImageSupplier:
     def _lacks_offer(self, image: Image, request: ExecutionRequest) -> bool:
         """Say whether a guest needs an offer for an image. That of an earlier start may have been withdrawn."""
         return (
-            request.of_other_site
+            request.is_guest
             and find_image_denial(self._engine, image, request, self._private) is ImageDenial.NOT_OFFERED
         )
 

@@ -105,7 +105,7 @@ def _join_or_leave(deployment_id: str, router: Router | None) -> bool:
         plan=plan,
         networks=tuple(dict.fromkeys(_list_networks(router))),
         hosts=tuple(dict.fromkeys(_list_host_addresses(router.node))),
-        guest=bool(deployment.site),
+        guest=deployment.owner.is_guest,
         egress=compute_deployment_egress(deployment, router.node),
     )
     report = executor.join_network(membership)

@@ -39,7 +39,7 @@ class ResultsLimit:
         if allocation.contract and (disk := allocation.contract.paper.terms.resource_configuration.disk):
             limits.append(disk.size)
         # A job that is ended for lack of space may save its results into the other half.
-        reserve_bytes = real_disk.reserve_bytes // 2 if allocation.deployment.site else 0
+        reserve_bytes = real_disk.reserve_bytes // 2 if allocation.owner.is_guest else 0
         written_bytes = min(load_last_disk_use(allocation), real_disk.free_bytes // 2)
         return cls(max(min(limits), allocation.resources.disk_bytes), reserve_bytes, written_bytes)
 

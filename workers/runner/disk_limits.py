@@ -201,7 +201,7 @@ def _end_job(allocation: Allocation, cause: Cause, detail: str, *, can_save: boo
             executor.kill(allocation.execution_id, cause, detail)
         elif executor.remember_cause(allocation.execution_id, cause, detail):
             grace_s = resolve_stop_timeout_s(allocation.parsed_spec)
-            if allocation.deployment.site:
+            if allocation.owner.is_guest:
                 grace_s = min(grace_s, get_guest_grace_s(allocation.node.preferences))
             # The checks must go on while it saves.
             arguments = (executor, allocation.execution_id, grace_s)

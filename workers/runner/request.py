@@ -33,6 +33,7 @@ from workers.executors.order import ExecutionRequest, ProxyGrant, WorkOrder
 from workers.executors.registry import get_executors
 from workers.firewall.watch import require_verified_firewall
 from workers.images.maintenance import describe_image_space_problem
+from workers.images.tags import may_use_operator_logins
 from workers.runner.action import RunningAction
 from workers.volumes.folders import get_owner_folder, prepare_volume_mounts
 from workers.volumes.limits import compute_allocation_limits, measure_real_disk
@@ -136,8 +137,8 @@ def build_work_order(allocation: Allocation, *, make_folders: bool = True) -> Wo
         work_dir=get_attempt_work_dir(allocation),
         allowances=allowances,
         default_rights=_resolve_start_rights(allocation).are_default,
-        of_other_site=bool(allocation.deployment.site),
-        for_other_site=bool(allocation.deployment.site) and not settings.REGISTRY_LOGIN_FOR_PEERS,
+        is_guest=allocation.owner.is_guest,
+        withholds_logins=not may_use_operator_logins(allocation.owner),
     )
 
 

@@ -324,7 +324,7 @@ def _describe_overlap_obstacle(
 
 def update_guest_ports(instance: Allocation) -> None:
     """Open or close the public ports of a guest that is about to start, and tell its owner about closed ones."""
-    if not (instance.ports and instance.deployment.site):
+    if not (instance.ports and instance.owner.is_guest):
         return
     ports = assign_local_ports(instance, [port.public for port in instance.bindings])
     if ports != instance.ports:

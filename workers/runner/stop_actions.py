@@ -13,7 +13,6 @@ from typing import Final
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from capabilities.models import Identity
 from capabilities.rules.full_disk import find_disk_full_refusal
 from deployments.allocations.rules.assignments import EndedReport, ExecutionEnd, resolve_stop_timeout_s
 from deployments.allocations.services.assignments import list_instances_to_kill
@@ -166,7 +165,7 @@ def finish_attempt(
     revert_bundle_merges(allocation, action.report_progress)
     VOLUME_METER.measure_final_usage(allocation)
     release_cache(allocation)
-    if allocation.owner.kind == Identity.Kind.PEER:
+    if allocation.owner.is_guest:
         measure_guest_output(allocation.node, allocation.deployment_id, allocation.owner_id)
     ending = examine_gpus_after(allocation, ending)
     ending = replace(ending, detail=load_secret_masks(allocation).mask_text(ending.detail))

@@ -16,6 +16,7 @@ from django.db.models import QuerySet, Sum
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.models import Identity
 from deployments.formats.bundle import DATASETS_VOLUME, FILES_VOLUME, compute_chunk_digest
 from node.models import Peer, StoredFile
 from node.storage.rules import DATASETS, UPLOADS
@@ -38,8 +39,10 @@ def get_group_cache_folder(group: str) -> Path:
 
 
 def list_guest_folders() -> set[str]:
-    """Return the folders of other sites. Those send their files again, so neither backups nor the storage get them."""
-    return set(map(derive_keeper_folder, Peer.objects.values_list("did", flat=True)))
+    """Return the folders of guests. Those can send their files again, so neither backups nor the storage get them."""
+    sites = Peer.objects.values_list("did", flat=True)
+    accounts = Identity.objects.filter(kind=Identity.Kind.GUEST).values_list("did", flat=True)
+    return set(map(derive_keeper_folder, (*sites, *accounts)))
 
 
 class StoredChunks:

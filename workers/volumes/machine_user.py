@@ -23,10 +23,10 @@ def apply_machine_user[Runs: (Workload, PreStartHook)](
     """Return a workload or a hook with the user and group of the person who deploys.
 
     They stay as they are if the container mounts no folder of the machine, if the ensemble names a user, if the machine
-    has no user for the person, and for workloads of other sites.
+    has no user for the person, and for guests.
     """
     folders = [mount for mount in mounts if not mount.source.is_relative_to(home) and mount.source.is_dir()]
-    if not folders or workload.user or not allocation.abilities.sets_user or allocation.deployment.site:
+    if not folders or workload.user or not allocation.abilities.sets_user or allocation.owner.is_guest:
         return workload
     name = str(getattr(allocation.owner.user, "machine_user", ""))
     try:

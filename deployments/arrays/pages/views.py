@@ -50,6 +50,7 @@ from deployments.formats.archives import (
     coalesce_chunks,
     round_up_to_blocks,
 )
+from deployments.lending.transfer_rate import GuestRateLimit
 from deployments.logs.responses import DOWNLOADS, LOGS, ThreadedChunkStream
 from deployments.logs.rules.query import LogQuery
 from deployments.models import Allocation, Array, ArrayTask, Deployment
@@ -381,8 +382,9 @@ def build_array_archive_response(array: Array, identity: Identity) -> HttpRespon
     if refusal := check(identity):
         raise refusal
     disconnected, sent_versions = threading.Event(), list[int]()
+    content = coalesce_chunks(_iter_archive_entries(array, disconnected.is_set, sent_versions))
     chunks = ThreadedChunkStream(
-        coalesce_chunks(_iter_archive_entries(array, disconnected.is_set, sent_versions)),
+        GuestRateLimit.for_site_files(identity).throttle(content),
         disconnected,
         DOWNLOADS.acquire((identity.pk,)),
     )

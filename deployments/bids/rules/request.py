@@ -109,7 +109,6 @@ class RequestedNode:
     `dynamic_ports`: the number of ports whose number does not matter.
     `allowances`: what the node's owner must have allowed, each with the path that asks for it.
     `unmounted`: types of volumes that no node mounts, each with its path.
-    `own`: somebody of this site asks, to whom its nodes may offer other ports than to other sites.
     `platforms`: platforms of images, and `kvm` and `uefi` for guests that need them, each with its path.
     `abilities`: what not every container engine can do (`node.machines.rules.engines`), each with its path.
     `features`: those of `FEATURES` that it uses.
@@ -133,7 +132,6 @@ class RequestedNode:
     privileged: bool = False
     allowances: tuple[tuple[str, str], ...] = ()
     unmounted: tuple[tuple[str, str], ...] = ()
-    own: bool = False
     features: frozenset[str] = frozenset()
     platforms: tuple[tuple[str, str], ...] = ()
     abilities: tuple[tuple[str, str], ...] = ()
@@ -495,7 +493,6 @@ def _build_requested_node(
         unmounted=tuple(
             (kind, path) for item in allocations.values() for _, kind, path in list_unsupported_volumes(item)
         ),
-        own=True,
         restores=spec.restores,
         contracts={key: contract.did for key, contract in ensemble.contracts.items()},
         platforms=tuple(

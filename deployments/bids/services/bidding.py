@@ -143,7 +143,7 @@ def _check_requested_nodes(
             requested_node.parts,
             requested_node.static_ports,
             requested_node.dynamic_ports,
-            own=requested_node.own,
+            own=not owner.is_guest,
             asker=owner,
         )
         if (
@@ -220,12 +220,8 @@ def _check_constraints(
                     hint=state.get("hint", "") or f"{DMS} doctor says what each lack costs",
                 )
             )
-        elif (
-            get_abilities(executor).needs_limits_for_guests
-            and state.get("unlimited")
-            and owner.kind == Identity.Kind.PEER
-        ):
-            message = "this machine runs sandboxes only for its own site"
+        elif get_abilities(executor).needs_limits_for_guests and state.get("unlimited") and owner.is_guest:
+            message = "this machine runs sandboxes only for its own people"
             hint = f"{DMS} doctor on {node.name} tells its owner why"
             reasons.append(Reason("executor", message, path, needed=executor, hint=hint))
     for ability, path in requested_node.abilities:
@@ -350,7 +346,7 @@ class OwnerPreferences:
                 held=sum_resource_amounts(used),
                 onboarded=find_onboarded_resources(node) or Resources(),
                 offered=requested.price,
-                foreign=owner.kind == Identity.Kind.PEER,
+                is_guest=owner.is_guest,
                 under_contract=bool(self._cover.contract or self._cover.against),
                 now=timezone.now(),
             )
@@ -437,7 +433,7 @@ def compute_alternatives(
                 requested_node.parts,
                 requested_node.static_ports,
                 requested_node.dynamic_ports,
-                own=requested_node.own,
+                own=not owner.is_guest,
                 asker=owner,
             ):
                 continue

@@ -91,6 +91,7 @@ def open_round(
     # The request for a standby excludes the sites that already have the ensemble node, which needs no explanation.
     target_sites, skipped_sites = select_sites_for_bids(
         requested,
+        deployment.owner,
         excluded_sites,
         report_excluded=not standby,
     )
@@ -150,7 +151,7 @@ def build_local_bids(
         measured = (usage or usage_of(node)) if node == host else None
         ahead_on_node = ahead if node == host else ahead.get_for_node(node)
         fitting = CapacityChecker(node, measured, ahead=ahead_on_node, claimant=requested.claimant)
-        spare = fitting.compute_spare_capacity(own=not request.site)
+        spare = fitting.compute_spare_capacity(own=not owner.is_guest)
         bidder = Bidder(
             node,
             request.ensemble_id,
@@ -219,6 +220,7 @@ def list_known_sites() -> list[Peer]:
 
 def select_sites_for_bids(
     requested: RequestedEnsemble,
+    owner: Identity,
     without: Mapping[str, str] = MappingProxyType({}),
     *,
     report_excluded: bool = True,
@@ -226,9 +228,9 @@ def select_sites_for_bids(
     """Return the DIDs of the sites to ask, and for each other known site the reason why it is not asked.
 
     `without` names sites to leave out, each with the reason. Sites that the request itself excludes get a reason
-    only with `report_excluded`.
+    only with `report_excluded`. A guest neither uses this site's partners nor learns of them.
     """
-    if not (peers := list_known_sites()):
+    if owner.is_guest or not (peers := list_known_sites()):
         return [], {}
     now_ns = time.time_ns()
     allowed = list_sites_allowing(REQUEST, now_ns)

@@ -35,7 +35,7 @@ def pause_evicted(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
     trial_keys = {instance.key for instance in facts.on_trial}
     evicted = group_by_reason(facts.instances, lambda instance: _find_eviction_reason(facts, instance))
     for reason, instances in evicted.items():
-        if facts.launching and instances[0].cause == Cause.EVICTED:
+        if facts.launching and (instances[0].cause == Cause.EVICTED or instances[0].can_pause):
             yield AllowQueueing(reason)
         by_can_pause = group_instances(
             instances, lambda instance: _keeps_place(instance) and instance.key not in trial_keys
@@ -62,9 +62,10 @@ def _find_eviction_reason(facts: DeploymentFacts, instance: Instance) -> Stateme
         has_run = instance.attempt > 1 or not facts.launching
         if instance.cause == Cause.GPU_FAILED and instance.bound_to_machine and has_run:
             return instance.end_cause
-    if instance.can_pause and instance.machine.reclaimed and not facts.launching:
-        return wording.explain_reclaim(instance.machine)
-    return None
+    # A task that is to run once more cannot pause, because its completion would count.
+    if not instance.can_pause or instance.status is AllocationStatus.COMPLETED:
+        return None
+    return wording.explain_reclaim(instance.machine) if instance.machine.reclaimed else instance.start_refusal
 
 
 def choose_news(paused: Instance) -> News | None:

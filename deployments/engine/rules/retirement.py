@@ -93,11 +93,18 @@ def retry_broken_launch(facts: DeploymentFacts, now: datetime) -> Iterator[Actio
     launched = [
         instance for instance in facts.instances if instance.round == facts.round and not instance.retired
     ]
-    reason = _explain_launch_losses(facts, launched) or facts.stalled
+    reclaims = [
+        wording.explain_reclaim(instance.machine)
+        for instance in launched
+        if instance.active and instance.machine.reclaimed
+    ]
+    reason = next(iter(reclaims), None) or _explain_launch_losses(facts, launched) or facts.stalled
     if not launched or not reason:
         return
     if evicted := [instance for instance in launched if instance.cause == Cause.EVICTED]:
         reason = evicted[0].end_reason or reason
+        yield AllowQueueing(reason)
+    elif reclaims:
         yield AllowQueueing(reason)
     elif any(
         instance.cause == Cause.GPU_FAILED and (instance.has_run or instance.has_checkpoint)
@@ -129,14 +136,16 @@ def _explain_launch_losses(facts: DeploymentFacts, launched: Sequence[Instance])
 
 def retire_evicted(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
     """Retire the instances on reclaimed machines at once, without waiting for replacements."""
-    if not facts.launching:
-        guests = (
-            instance
-            for instance in facts.active
-            if instance.machine.reclaimed and instance.phase is not Phase.HELD
-        )
-        for machine, instances in group_instances(guests, lambda instance: instance.machine).items():
-            yield Retire(wording.explain_reclaim(machine), instances, Interruption.EVICTED)
+    guests = (
+        instance
+        for instance in facts.active
+        if instance.machine.reclaimed and instance.phase is not Phase.HELD
+    )
+    for machine, instances in group_instances(guests, lambda instance: instance.machine).items():
+        reason = wording.explain_reclaim(machine)
+        if facts.launching:
+            yield AllowQueueing(reason)
+        yield Retire(reason, instances, Interruption.EVICTED)
 
 
 def retire_displaced(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
@@ -190,9 +199,11 @@ def retire_unresumable(facts: DeploymentFacts, now: datetime) -> Iterator[Action
                 return OwnMachineLost(instance.machine.name)
             if not instance.begun:  # it may have waited for a restore that was abandoned
                 return NeverRanThere(instance.machine.name)
-        return None
+        return instance.start_refusal
 
     for reason, instances in group_by_reason(resuming, find_reason).items():
+        if facts.launching and instances[0].start_refusal:
+            yield AllowQueueing(reason)
         yield Retire(reason, instances)
 
 

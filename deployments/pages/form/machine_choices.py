@@ -3,6 +3,7 @@
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 
+from capabilities.models import Identity
 from deployments.bids.rules.request import RequestedEnsemble
 from deployments.bids.services.rounds import list_local_nodes, select_sites_for_bids
 from deployments.pages.form.rules import Fit, SizePreset
@@ -109,9 +110,11 @@ def _build_own_choice(node: Node, plan: PlacementPlan) -> MachineChoice:
     )
 
 
-def iter_lent_machine_choices(plan: PlacementPlan, unasked: Collection[str]) -> Iterator[MachineChoice]:
+def iter_lent_machine_choices(
+    plan: PlacementPlan, owner: Identity, unasked: Collection[str]
+) -> Iterator[MachineChoice]:
     """Yield the machines of the sites that lend to this one, also those that have never run anything for it."""
-    lenders, _ = select_sites_for_bids(RequestedEnsemble.from_ensemble(plan.trial.ensemble))
+    lenders, _ = select_sites_for_bids(RequestedEnsemble.from_ensemble(plan.trial.ensemble), owner)
     sites, node_names = SiteNames(), dict(Node.known.exclude(site="").values_list("peer_id", "name"))
     silent = {line["peer"]: line["message"] for line in plan.trial.lines if line["check"] == "answer"}
     for peer in Peer.objects.filter(did__in=lenders):

@@ -337,7 +337,7 @@ class DraftPlanner:
             [
                 *list_own_machine_choices(draft_plan),
                 *(
-                    iter_lent_machine_choices(draft_plan, self.bids.unasked)
+                    iter_lent_machine_choices(draft_plan, self.owner, self.bids.unasked)
                     if self.can_use_other_sites
                     else ()
                 ),

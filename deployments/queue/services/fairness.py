@@ -84,6 +84,7 @@ class QueueOrder:
 
     keys: tuple[str, ...]
     whys: dict[QueueGroupKey, str]
+    guest_keys: frozenset[str]  # these come last
 
 
 def compute_queue_order(node_id: UUID, candidate: Deployment | None = None) -> QueueOrder:
@@ -94,18 +95,21 @@ def compute_queue_order(node_id: UUID, candidate: Deployment | None = None) -> Q
     waiting = Deployment.objects.filter(build_queued_filter(), orchestrator_id=node_id).order_by(
         "created_at", "pk"
     )
-    rows = list(waiting.values_list("pk", "team_id", "owner_id", DEMAND)[: NUMBERS.queue_max])
+    stored = waiting.values_list("pk", "team_id", "owner_id", DEMAND, "owner__kind")[: NUMBERS.queue_max]
+    rows = list(stored)
     if candidate is not None and all(row[0] != candidate.pk for row in rows):
         earlier = Q(created_at__lt=candidate.created_at) | Q(
             created_at=candidate.created_at, pk__lt=candidate.pk
         )
         place = waiting.filter(earlier).count() if rows else 0
+        demand = json.dumps(candidate.demand)
         rows.insert(
-            place, (candidate.pk, candidate.team_id, candidate.owner_id, json.dumps(candidate.demand))
+            place, (candidate.pk, candidate.team_id, candidate.owner_id, demand, candidate.owner.kind)
         )
+    guest_keys = frozenset(row[0] for row in rows if row[4] in Identity.GUEST_KINDS)
     group_keys = {(team, owner): build_group_key(team, owner) for team, owner in {row[1:3] for row in rows}}
     if len(group_keys) < 2:
-        return QueueOrder(tuple(row[0] for row in rows), {})
+        return QueueOrder(tuple(row[0] for row in rows), {}, guest_keys)
     whole = sum_site_capacity()
     held = compute_current_shares(whole)
     groups = load_fair_share_groups(whole, held, set(group_keys.values()))
@@ -114,13 +118,15 @@ def compute_queue_order(node_id: UUID, candidate: Deployment | None = None) -> Q
         for text in {row[3] for row in rows}
     }
     requests = [
-        FairShareRequest(pk, group_keys[team, owner], owner, *needs[text]) for pk, team, owner, text in rows
+        FairShareRequest(pk, group_keys[team, owner], owner, *needs[text])
+        for pk, team, owner, text, _ in rows
     ]
     explanations = {
         key: describe_entitlement_use(groups[key], used)
         for key, used in compute_entitlement_use(groups).items()
     }
-    return QueueOrder(tuple(order_by_fair_share(requests, groups, held)), explanations)
+    keys = sorted(order_by_fair_share(requests, groups, held), key=lambda key: key in guest_keys)
+    return QueueOrder(tuple(keys), explanations, guest_keys)
 
 
 def sum_site_capacity() -> HeldResources:

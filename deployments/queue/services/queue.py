@@ -60,12 +60,16 @@ def has_queued_deployments() -> bool:
 def compute_queue_ahead(node: Node, demand: Demand, *, deployment: Deployment | None = None) -> QueueAhead:
     """Return the queued deployments that come before one with this demand, and what is kept for them.
 
-    These are all in the queue, or those before `deployment` if it queues too.
+    These are all in the queue, or those before `deployment` if it queues too. Guests never come before the site's own
+    people.
     """
     if not has_queued_deployments():
         return NOBODY_AHEAD
     queues = deployment is not None and deployment.queue_wanted
-    keys: Sequence[str] = compute_queue_order(node.pk, deployment if queues else None).keys
+    order = compute_queue_order(node.pk, deployment if queues else None)
+    keys: Sequence[str] = order.keys
+    if order.guest_keys and deployment is not None and not deployment.owner.is_guest:
+        keys = [key for key in keys if key not in order.guest_keys]
     if deployment is not None and deployment.pk in keys:
         place = keys.index(deployment.pk)
         keys = keys[:place] if queues else [*keys[:place], *keys[place + 1 :]]
@@ -145,7 +149,7 @@ def _is_awaiting_volumes(
 
 def has_other_providers(deployment: Deployment, requested: RequestedEnsemble) -> bool:
     """Return whether other nodes or sites could run the deployment."""
-    return Node.objects.count() > 1 or bool(select_sites_for_bids(requested)[0])
+    return Node.objects.count() > 1 or bool(select_sites_for_bids(requested, deployment.owner)[0])
 
 
 def _list_backoff_requests() -> QuerySet[BidRequest]:

@@ -48,7 +48,7 @@ class LedgerItem:
 
     `dynamic_ports`: how many ports the node chooses.
     `port_names`: the names of the dynamic ports. The same name gets the same port each time.
-    `own`: the owner belongs to the node's own site, and so may use other ports than guests.
+    `own`: the owner is no guest, and so may use other ports.
 
     The other fields relate it to existing reservations of its deployment:
 

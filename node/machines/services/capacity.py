@@ -108,7 +108,7 @@ class CapacityChecker:
         self._allocators: dict[tuple[bool, int | None], tuple[PortAllocator, int]] = {}
 
     def _get_port_allocator(self, own: bool, asker: Identity | None = None) -> tuple[PortAllocator, int]:
-        """Return the allocator for people of the own site, or for other sites, and how many ports are free for them."""
+        """Return the allocator for people of the own site, or for guests, and how many ports are free for them."""
         key = own, asker.pk if asker else None
         if key not in self._allocators:
             allocator = PortAllocator(self._node, own=own, asker=asker, apart=self._non_concurrent)
@@ -118,7 +118,7 @@ class CapacityChecker:
     def compute_spare_capacity(self, *, own: bool = True) -> SpareCapacity:
         """Return what the node can commit after the queued deployments, ignoring deducted demands.
 
-        `own` selects the port range for this site's users instead of that for other sites.
+        `own` selects the port range for this site's users instead of that for guests.
         """
         if not self._onboarded:
             return SpareCapacity()

@@ -34,12 +34,12 @@ SHORT_ID_LENGTH = 8  # characters of a deployment id shown to users
 
 
 def get_default_port_range() -> PortRange:
-    """Return the range from which this site gives ports to other sites, unless a node's owner has set one."""
+    """Return the range from which this site gives ports to guests, unless a node's owner has set one."""
     return PortRange(NUMBERS.port_range_from, NUMBERS.port_range_to)
 
 
 def resolve_port_ranges(node: Node, *, own: bool) -> PortRanges:
-    """Return the ports that the node offers to people of its own site, or to other sites."""
+    """Return the ports that the node offers to people of its own site, or to guests."""
     return PortRanges.from_preferences(node.preferences, own, get_default_port_range(), NUMBERS.port_own_from)
 
 

@@ -36,7 +36,7 @@ IDLE_GPUS: Final = "idle_gpus"
 GPU_SLEEP, GPU_SLEEP_MAX = "gpu_sleep_after", "gpu_sleep_after_max"
 # The preference that gives the containers of this site's people the tight rights of guests.
 CONTAINER_RIGHTS: Final = "container_rights"
-# The preference with which a node runs work of other sites only under a contract. It has the original's name.
+# The preference with which a node runs work of guests only under a contract. It has the original's name.
 CONTRACTS: Final = "require_contracts_for_deployment"
 # The preference with which guests leave a GPU whenever the machine's owner uses it.
 INTERRUPTIBLE: Final = "interruptible"
@@ -92,7 +92,7 @@ class Preferences(TypedDict, total=False):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WorkRequestFacts:
     """The facts of a request: its owner, the resources and executors it needs, what the owner uses here already, the
-    price that the owner offers, and the time. `foreign`: the owner is another site."""
+    price that the owner offers, and the time."""
 
     owner: str
     executors: frozenset[str]
@@ -100,7 +100,7 @@ class WorkRequestFacts:
     held: Resources = field(default_factory=Resources)
     onboarded: Resources = field(default_factory=Resources)
     offered: Money | None = None
-    foreign: bool = False
+    is_guest: bool = False
     under_contract: bool = False
     now: datetime
 
@@ -266,7 +266,7 @@ def _read_switch(value: Any) -> bool:
 
 
 def _judge_contracts(required: bool, facts: WorkRequestFacts) -> Iterable[Reason]:
-    if required and facts.foreign and not facts.under_contract:
+    if required and facts.is_guest and not facts.under_contract:
         yield Reason(
             f"preferences.{CONTRACTS}",
             "this machine runs the work of guests only under a contract, which only a site can sign",
@@ -400,7 +400,7 @@ def _read_guest_hours(value: Any) -> Hours:
     return hours | {"own": own, "notice_s": float(notice_s)}
 
 
-def is_guest(setting: Hours, owner: str) -> bool:
+def is_bound_to_hours(setting: Hours, owner: str) -> bool:
     """Return whether the guest hours apply to the work of this owner."""
     return owner not in setting["own"]
 
@@ -422,7 +422,7 @@ def find_next_closing(setting: Hours, now: datetime) -> datetime | None:
 
 
 def _judge_guest_hours(setting: Hours, facts: WorkRequestFacts) -> Iterable[Reason]:
-    if not is_guest(setting, facts.owner) or is_within_hours(setting, facts.now):
+    if not is_bound_to_hours(setting, facts.owner) or is_within_hours(setting, facts.now):
         return
     opening = find_next_opening(setting, facts.now)
     local = facts.now.astimezone(_parse_time_zone(setting["zone"]))

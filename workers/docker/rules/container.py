@@ -232,10 +232,9 @@ def format_container_name(node_did: str, execution_id: str) -> str:
 def build_container_labels(request: ExecutionRequest) -> dict[str, str]:
     """Return the labels by which the node finds and adopts a container, and those of the workload.
 
-    Programs that watch the engine, such as a reverse proxy, take orders from labels. Workloads of other sites must not
-    give them any.
+    Programs that watch the engine, such as a reverse proxy, take orders from labels. Guests must not give them any.
     """
-    workload_labels = {} if request.of_other_site else request.workload.labels
+    workload_labels = {} if request.is_guest else request.workload.labels
     return (
         {name: text for name, text in workload_labels.items() if not name.startswith(f"{LABEL}.")}
         | {
@@ -333,7 +332,7 @@ def build_container_document(
 def describe_adjusted_options(request: ExecutionRequest, host_settings: HostSettings) -> list[str]:
     """Return a sentence for each option that the container gets otherwise than it asked."""
     sentences = list(host_settings.endpoint.notes if host_settings.endpoint else ())
-    if request.of_other_site and request.workload.labels:
+    if request.is_guest and request.workload.labels:
         sentences.append(
             "its labels are not set: programs on this machine take orders only from its own people"
         )

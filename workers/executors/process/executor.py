@@ -93,8 +93,8 @@ class ProcessExecutor(BaseExecutor):
         if not available.available:
             detail = f"no sandbox can be made here: {available.detail}. {available.hint}"
             raise ExecutorError(Cause.CONFINEMENT, detail)
-        if available.unlimited and request.of_other_site:
-            raise ExecutorError(Cause.CONFINEMENT, "this machine runs sandboxes only for its own site")
+        if available.unlimited and request.is_guest:
+            raise ExecutorError(Cause.CONFINEMENT, "this machine runs sandboxes only for its own people")
         return available
 
     def _start(self, request: ExecutionRequest, backend: str, *, with_cgroups: bool) -> Execution:
@@ -114,7 +114,7 @@ class ProcessExecutor(BaseExecutor):
             if now - advanced_at > patience_s:
                 detail = f"provisioning took too long: it has printed nothing for {patience_s:g} s"
                 self.kill(request.execution_id, Cause.START_FAILED, detail)
-            elif request.of_other_site and now - started_at > self.numbers.image_build_s:
+            elif request.is_guest and now - started_at > self.numbers.image_build_s:
                 self.kill(request.execution_id, Cause.START_FAILED, "provisioning took too long for a guest")
             elif now - checked_at > _CANCEL_CHECK_S:
                 checked_at = now

@@ -469,7 +469,7 @@ class Workbench:
         now, limit_s = time.monotonic(), NUMBERS.image_build_s
         if now > self._advanced_at + limit_s:
             return f"it has made no progress for {limit_s:g} s"
-        if self._request.of_other_site and now > self._began_at + limit_s:
+        if self._request.is_guest and now > self._began_at + limit_s:
             return f"it took longer than the {limit_s:g} s that this machine gives to a guest's build"
         return ""
 

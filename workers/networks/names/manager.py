@@ -164,9 +164,7 @@ class NameManager:
     def admit(self, request: ExecutionRequest) -> None:
         """Raise ExecutorError if the execution is certain not to get one of its networks."""
         networks = (place.network for place in request.workload.attachments)
-        self._bridges.admit(
-            request.network_of or request.deployment_id, networks, guest=request.of_other_site
-        )
+        self._bridges.admit(request.network_of or request.deployment_id, networks, guest=request.is_guest)
 
     def prepare_endpoint(self, request: ExecutionRequest) -> Endpoint:
         """Return the place of an execution in its networks, which are made if need be."""
@@ -234,7 +232,7 @@ class NameManager:
 
     def _ensure_request_bridge(self, request: ExecutionRequest, network: Network) -> Bridge:
         deployment_id = request.network_of or request.deployment_id
-        return self._ensure_bridge(deployment_id, network, guest=request.of_other_site)
+        return self._ensure_bridge(deployment_id, network, guest=request.is_guest)
 
     def _ensure_bridge(self, deployment_id: str, network: Network, *, guest: bool) -> Bridge:
         place = self._endpoints.parts.find_segment_share(deployment_id, network.key)

@@ -193,7 +193,7 @@ def find_route_conflict(
 
 
 def describe_guest_subnet_problem(subnet: IPv4Network) -> str:
-    """Return why another site may not choose the subnet, or "".
+    """Return why a guest may not choose the subnet, or "".
 
     The machine cannot know which private addresses lie behind its default route. Its owner can.
     """
@@ -201,6 +201,6 @@ def describe_guest_subnet_problem(subnet: IPv4Network) -> str:
     if subnet.subnet_of(pool) and subnet.prefixlen >= POOL_PREFIX:
         return ""
     return (
-        f"other sites may choose only a /{POOL_PREFIX} or less within {pool}, "
+        f"guests may choose only a /{POOL_PREFIX} or less within {pool}, "
         f"which is this machine's {POOL_VARIABLE}"
     )

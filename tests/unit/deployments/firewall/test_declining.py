@@ -18,7 +18,9 @@ from tests.support import plain_executor
 from tests.support.deployments import factories
 from tests.support.deployments.guest_jobs import (
     commit_bid,
+    create_guest,
     create_known_site,
+    list_decline_reasons,
     make_container_ensemble,
     request_bid,
 )
@@ -32,7 +34,7 @@ BROKEN = FirewallVerification(False, "nft is missing", "apt install nftables")
 
 
 def declined(guest, tree):
-    return [reason["check"] for reason in request_bid(guest, tree).reasons]
+    return [reason["check"] for reason in list_decline_reasons(guest, tree)]
 
 
 def declined_to_own(node, tree):
@@ -45,26 +47,26 @@ def declined_to_own(node, tree):
     return [line["check"] for line in found["here"]]
 
 
-def test_node_bids_before_its_first_firewall_check_and_after_a_passed_one(node):
-    guest = create_known_site("lab")
+def test_node_bids_before_its_first_firewall_check_and_after_a_passed_one(node, guest_kind):
+    guest = create_guest(guest_kind)
     assert declined(guest, make_container_ensemble()) == []
     record_firewall_verification(node, FirewallVerification(True))
     assert declined(guest, make_container_ensemble(egress="none")) == []
 
 
-def test_failed_firewall_check_declines_guests_until_the_owner_accepts_it(node):
-    guest, owner = create_known_site("lab"), factories.make_owner()
+def test_failed_firewall_check_declines_guests_until_the_owner_accepts_it(node, guest_kind):
+    guest, owner = create_guest(guest_kind), factories.make_owner()
     record_firewall_verification(node, BROKEN)
     assert declined(guest, make_container_ensemble()) == ["firewall"]
-    assert "nft" not in str(request_bid(guest, make_container_ensemble()).reasons)
+    assert "nft" not in str(list_decline_reasons(guest, make_container_ensemble()))
     set_firewall_waiver(node, accepted=True, by=owner)
     assert declined(guest, make_container_ensemble()) == []
     set_firewall_waiver(node, accepted=False, by=owner)
     assert declined(guest, make_container_ensemble()) == ["firewall"]
 
 
-def test_work_that_needs_no_firewall_is_accepted_despite_a_failed_check(node):
-    guest = create_known_site("lab")
+def test_work_that_needs_no_firewall_is_accepted_despite_a_failed_check(node, guest_kind):
+    guest = create_guest(guest_kind)
     record_firewall_verification(node, BROKEN)
     assert declined(guest, factories.make_ensemble({"one": factories.make_allocation()})) == []
     assert declined_to_own(node, make_container_ensemble()) == []
@@ -82,8 +84,8 @@ def test_firewall_check_failing_between_bid_and_commit_refuses_the_commit(node):
         commit_bid(guest, make_container_ensemble(), offer)
 
 
-def test_node_owner_cannot_waive_egress_none_of_an_ensemble(node, settings):
-    guest = create_known_site("lab")
+def test_node_owner_cannot_waive_egress_none_of_an_ensemble(node, settings, guest_kind):
+    guest = create_guest(guest_kind)
     record_firewall_verification(node, BROKEN)
     set_firewall_waiver(node, accepted=True, by=guest)
     assert declined(guest, make_container_ensemble(egress="none")) == ["firewall"]
@@ -92,11 +94,11 @@ def test_node_owner_cannot_waive_egress_none_of_an_ensemble(node, settings):
     assert declined_to_own(node, make_container_ensemble(egress="none")) == ["firewall"]
 
 
-def test_firewall_setting_comes_from_the_worker_of_the_node(node, settings):
+def test_firewall_setting_comes_from_the_worker_of_the_node(node, settings, guest_kind):
     settings.FIREWALL = False
     record_firewall_verification(node, BROKEN)
     settings.FIREWALL = True
-    assert declined(create_known_site("lab"), make_container_ensemble()) == []
+    assert declined(create_guest(guest_kind), make_container_ensemble()) == []
 
 
 def test_egress_none_requests_an_allowance_so_that_older_releases_decline():
@@ -133,19 +135,19 @@ def test_timeline_records_each_change_of_the_firewall_check_once(node):
     ]
 
 
-def test_sandboxes_without_control_groups_are_declined_only_to_other_sites(node):
+def test_sandboxes_without_control_groups_are_declined_only_to_guests(node, guest_kind):
     node.executors["process"] = {"available": True, "unlimited": ["CPU", "memory"]}
     node.save(update_fields=["executors"])
     ensemble = factories.make_ensemble({"one": factories.make_allocation()})
-    assert declined(create_known_site("lab"), ensemble) == ["executor"]
+    assert declined(create_guest(guest_kind), ensemble) == ["executor"]
     assert declined_to_own(node, ensemble) == []
 
 
-def test_executor_with_a_network_outside_the_firewall_gets_only_unguarded_work(node, tmp_path):
+def test_executor_with_a_network_outside_the_firewall_gets_only_unguarded_work(node, tmp_path, guest_kind):
     def is_declined(owner, *, sealed=False):
         return bool(list_firewall_decline_reasons(node, owner, [("plain", "executor")], sealed=sealed))
 
-    guest, owner = create_known_site("lab"), factories.make_owner()
+    guest, owner = create_guest(guest_kind), factories.make_owner()
     record_firewall_verification(node, FirewallVerification(True))
     source = Path(plain_executor.__file__).read_text()
     with use_executor_package(tmp_path, source, {"plain": "PlainExecutor"}):

@@ -6,6 +6,7 @@ from ipaddress import IPv4Address, IPv4Network
 import pytest
 from django.utils import timezone
 
+from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
 from deployments.firewall.rules import reroute_blocked_ports
 from deployments.firewall.selectors import compute_deployment_egress, compute_node_egresses
@@ -17,7 +18,13 @@ from node.firewall.selectors import is_local_interface_address, resolve_host_cac
 from node.firewall.services import record_firewall_verification, set_firewall_waiver, update_firewall_rule
 from node.models import Allowance, Peer
 from tests.support.deployments import factories
-from tests.support.deployments.guest_jobs import create_known_site, get_job, make_container_ensemble
+from tests.support.deployments.guest_jobs import (
+    create_guest,
+    create_known_site,
+    get_job,
+    make_container_ensemble,
+)
+from tests.support.guest_accounts import make_guest_account
 from tests.support.runner import make_start_action
 from workers.executors.base import ExecutorError
 from workers.runner.request import build_execution_request, build_work_order
@@ -36,9 +43,9 @@ def own(node, tree):
     return deployment
 
 
-def test_guests_reach_only_the_internet_and_local_users_reach_everything(node):
+def test_guests_reach_only_the_internet_and_local_users_reach_everything(node, guest_kind):
     theirs, ours = (
-        get_job(create_known_site("lab"), make_container_ensemble()),
+        get_job(create_guest(guest_kind), make_container_ensemble()),
         own(node, make_container_ensemble()),
     )
     assert compute_node_egresses(node) == {theirs.pk: Egress(Reach.INTERNET), ours.pk: Egress()}
@@ -46,8 +53,8 @@ def test_guests_reach_only_the_internet_and_local_users_reach_everything(node):
     assert list(compute_node_egresses(node)) == [ours.pk]
 
 
-def test_address_allowed_for_one_site_stays_blocked_for_other_sites(node):
-    lab, school = create_known_site("lab"), create_known_site("school")
+def test_address_allowed_for_one_guest_stays_blocked_for_the_others(node, guest_kind):
+    lab, school = create_guest(guest_kind), create_guest(guest_kind, "school")
     first, second = get_job(lab, make_container_ensemble()), get_job(school, make_container_ensemble())
     update_firewall_rule(node, "guests", allow=["192.168.7.9:3128/tcp"], by=lab)
     update_firewall_rule(node, "lab", allow=["10.1.0.0/16"], by=lab)
@@ -69,8 +76,22 @@ def test_download_into_a_volume_reaches_private_addresses_only_on_request(node, 
     assert reach(own(node, download.build_ensemble()), node) == [expected]
 
 
-def test_accepted_failure_lifts_the_firewall_only_while_it_fails(node):
-    deployment = get_job(create_known_site("lab"), make_container_ensemble())
+def test_download_of_a_guest_account_stays_behind_the_firewall_despite_its_request(node):
+    download = VolumeDownload(volume="data", source="https://example.org/data", no_firewall=True)
+    deployment = factories.submit_ensemble(node, make_guest_account(), download.build_ensemble())
+    assert reach(deployment, node) == ["internet"]
+
+
+def test_rule_for_a_name_that_two_guests_have_is_refused(node):
+    site, account = create_known_site("lab"), make_guest_account("lab")
+    with pytest.raises(Refusal, match="both a guest account and a site are called lab"):
+        update_firewall_rule(node, "lab", reach="everything", by=site)
+    update_firewall_rule(node, account.did, reach="nothing", by=site)
+    assert reach(get_job(account, make_container_ensemble()), node) == ["nothing"]
+
+
+def test_accepted_failure_lifts_the_firewall_only_while_it_fails(node, guest_kind):
+    deployment = get_job(create_guest(guest_kind), make_container_ensemble())
     set_firewall_waiver(node, accepted=True, by=deployment.owner)
     record_firewall_verification(node, FirewallVerification(False, "nft is missing"))
     assert reach(deployment, node) == ["everything"]
@@ -78,16 +99,16 @@ def test_accepted_failure_lifts_the_firewall_only_while_it_fails(node):
     assert reach(deployment, node) == ["internet"]
 
 
-def test_worker_with_the_firewall_off_gets_no_egress_restrictions(node, settings):
-    get_job(create_known_site("lab"), make_container_ensemble(egress="none"))
+def test_worker_with_the_firewall_off_gets_no_egress_restrictions(node, settings, guest_kind):
+    get_job(create_guest(guest_kind), make_container_ensemble(egress="none"))
     settings.FIREWALL = False
     assert list(compute_node_egresses(node).values()) == [Egress()]
 
 
-def test_the_executor_gets_the_firewall_with_each_start(node, settings):
+def test_the_executor_gets_the_firewall_with_each_start(node, settings, guest_kind):
     record_firewall_verification(node, FirewallVerification(True))
     guest, sealed = (
-        get_job(create_known_site("lab"), make_container_ensemble()),
+        get_job(create_guest(guest_kind), make_container_ensemble()),
         own(node, make_container_ensemble(egress="none")),
     )
     assert build_work_order(guest.instances.get()).egress == Egress(Reach.INTERNET)
@@ -139,9 +160,9 @@ def test_work_cannot_join_the_network_of_another_person_with_the_same_owner(node
         build_work_order(joining.instances.get())
 
 
-def test_a_deployment_reaches_its_own_published_port_while_it_holds_it(node):
+def test_a_deployment_reaches_its_own_published_port_while_it_holds_it(node, guest_kind):
     Allowance.objects.create(node=node, allowance="public_ports")
-    deployment = get_job(create_known_site("lab"), make_container_ensemble({"public": 20080, "private": 80}))
+    deployment = get_job(create_guest(guest_kind), make_container_ensemble({"public": 20080, "private": 80}))
     assert reach(deployment, node) == ["internet", "192.168.7.2:20080/tcp"]
     deployment.instances.update(status=Allocation.Status.FAILED)
     assert reach(deployment, node) == ["internet"]
@@ -150,10 +171,10 @@ def test_a_deployment_reaches_its_own_published_port_while_it_holds_it(node):
 @pytest.mark.parametrize(
     ("bound", "opened"), [("192.168.7.2", ["192.168.7.2:20080/tcp"]), ("192.168.7.1", []), ("127.0.0.1", [])]
 )
-def test_published_port_address_opens_only_this_machine(node, bound, opened):
+def test_published_port_address_opens_only_this_machine(node, bound, opened, guest_kind):
     Allowance.objects.create(node=node, allowance="public_ports")
     deployment = get_job(
-        create_known_site("lab"), make_container_ensemble({"public": f"{bound}:20080", "private": 80})
+        create_guest(guest_kind), make_container_ensemble({"public": f"{bound}:20080", "private": 80})
     )
     assert reach(deployment, node) == ["internet", *opened]
 
@@ -179,6 +200,12 @@ def test_a_guests_variables_open_only_public_ports_of_sites_that_have_answered(n
     )
     deployment = get_job(lab, make_container_ensemble(), DMS_DB_HOST=host, DMS_DB_PORT_5432=str(port))
     assert reach(deployment, node) == ["internet", *opened]
+
+
+def test_variables_of_a_guest_account_open_no_port_of_the_lenders_partners(node):
+    create_known_site("partner", answered_as="192.168.7.30", answered_from="192.168.7.30")
+    variables = {"DMS_DB_HOST": "192.168.7.30", "DMS_DB_PORT_5432": "20080"}
+    assert reach(get_job(make_guest_account(), make_container_ensemble(), **variables), node) == ["internet"]
 
 
 def test_answer_from_the_routers_address_opens_nothing(node, tmp_path, monkeypatch):

@@ -185,7 +185,7 @@ def test_each_hook_call_resolves_image_tags_again(scene: Scene, monkeypatch: pyt
     scene.run(make_shop_ensemble(db=make_service(fixed)))
     path = scene.ask("update/hook/new", ID=scene.key)["Path"]
     for letter in "aab":
-        monkeypatch.setattr(WORKER_INTERFACES, "digest", lambda _, letter=letter: "sha256:" + letter * 64)
+        monkeypatch.setattr(WORKER_INTERFACES, "digest", lambda *_, letter=letter: "sha256:" + letter * 64)
         Client().post(path)
         redeploy.process_hook_calls(Hook.objects.get().pk)
         scene.work()

@@ -8,7 +8,7 @@ from dmsweb.home import SERVICE, Home
 from dmsweb.launch.doctor import sleep
 from node.models import Node
 from tests.support.deployments import factories
-from tests.support.deployments.fake_orchestrator import FakeOrchestrator
+from tests.support.deployments.guest_jobs import create_guest, run_job
 from workers.probes.power import is_on_battery
 from workers.runner import sleep_lock
 from workers.runner.sleep_lock import should_stay_awake
@@ -17,11 +17,11 @@ pytestmark = pytest.mark.ci
 
 
 @pytest.mark.django_db
-def test_sleep_lock_needs_consent_work_and_mains_power_and_ends_on_take_back(node, other, monkeypatch):
+def test_sleep_lock_needs_consent_work_and_mains_power_and_ends_on_take_back(node, guest_kind, monkeypatch):
     monkeypatch.setattr(sleep_lock, "is_on_battery", lambda: False)
     Node.objects.update(preferences={"keep_awake": True})
     assert not should_stay_awake(node)
-    FakeOrchestrator(other, node, factories.make_ensemble({"main": factories.make_allocation()})).run("main")
+    run_job(create_guest(guest_kind), factories.make_ensemble({"main": factories.make_allocation()}))
     for preferences in ({}, {"keep_awake": False}, {"keep_awake": True}):
         Node.objects.update(preferences=preferences)
         assert should_stay_awake(node) is preferences.get("keep_awake", False)

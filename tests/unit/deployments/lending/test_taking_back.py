@@ -13,16 +13,18 @@ from deployments.engine.advance import deployment_advance
 from deployments.lending.pauses import find_eviction_grace_s, list_pauses
 from deployments.lending.selectors import load_lending_status
 from deployments.lending.services import pause_lending, resume_lending
-from deployments.models import Bid, LendingPause
+from deployments.models import Allocation, LendingPause
 from deployments.statements.pauses import OwnerTookMachineBack
 from dmsweb.cli.lending import count_seconds_until
 from node.machines.rules.gpus import Gpu
 from node.machines.rules.hardware import GpuUse
 from node.models import Node, Onboarding, Volume
 from node.outside import OUTSIDE
+from node.profile.rules.preferences import parse_preferences
 from tests.support.deployments import factories
 from tests.support.deployments.eviction import sweep, take_back
 from tests.support.deployments.fake_orchestrator import FakeOrchestrator
+from tests.support.deployments.guest_jobs import create_guest, get_job, list_decline_reasons, run_job
 from tests.support.node.hardware import FixedProbe, make_usage
 from workers.probes.gpu import GpuProcess
 from workers.probes.gpu_use import GpuSnapshot
@@ -37,9 +39,12 @@ CARDS = [
 ]
 
 
-def confirm_stop(guest, name):
-    factories.report_ended(guest.row(name), "stopped", None)
-    deployment_advance(guest.key)
+TASK = factories.make_ensemble({"main": factories.make_allocation()})
+
+
+def confirm_stop(instance):
+    factories.report_ended(instance, "stopped", None)
+    deployment_advance(instance.deployment_id)
 
 
 def build_gpu_task(cards=1):
@@ -49,19 +54,22 @@ def build_gpu_task(cards=1):
 
 
 @pytest.fixture
-def gpu_guests(node, other, monkeypatch):
+def guest(node, guest_kind):
+    return create_guest(guest_kind)
+
+
+@pytest.fixture
+def gpu_guests(node, guest, monkeypatch):
+    """Two running instances, each with one card."""
     monkeypatch.setattr(OUTSIDE, "probe", FixedProbe(make_usage(gpus=tuple(map(GpuUse, CARDS)))))
     Onboarding.objects.update(gpus=[card.document() for card in CARDS])
     Node.objects.update(preferences={"interruptible": True})
-    guests = [FakeOrchestrator(other, node, build_gpu_task(), key=letter * 64) for letter in "ab"]
-    for guest in guests:
-        guest.run("main")
-    return guests
+    return [run_job(guest, build_gpu_task()) for _ in CARDS]
 
 
-def list_evicted(node, guests):
+def list_evicted(node, instances):
     sweep(node)
-    return [guest.row("main").stopping for guest in guests]
+    return [Allocation.objects.get(pk=instance.pk).stopping for instance in instances]
 
 
 def test_taking_back_evicts_guests_with_a_reason_and_keeps_own_work(node, site):
@@ -80,43 +88,54 @@ def test_taking_back_evicts_guests_with_a_reason_and_keeps_own_work(node, site):
     assert find_eviction_grace_s(site.row("two"), timezone.now()) == 60
     assert find_eviction_grace_s(own.allocations.get(), timezone.now()) == math.inf
     assert deployment_advance(own.pk) == "Running"
-    confirm_stop(site, "two")
+    confirm_stop(site.row("two"))
     assert site.job.outcome == "stopped"
 
 
-def test_guest_grace_caps_the_stop_timeout_that_the_engine_gets_for_guests(node, site):
+def test_guest_grace_caps_the_stop_timeout_that_the_engine_gets_for_guests(node, guest):
     Node.objects.update(preferences={"guest_grace": 4})
-    site.run("two")
+    instance = run_job(guest, TASK)
     own = factories.submit_ensemble(
         node, factories.make_owner(), factories.make_ensemble({"own": factories.make_allocation()})
     )
     deployment_advance(own.pk)
 
-    orders = [build_work_order(row, make_folders=False) for row in (site.row("two"), own.allocations.get())]
+    orders = [build_work_order(row, make_folders=False) for row in (instance, own.allocations.get())]
 
     assert [order.stop_timeout_s for order in orders] == [4, 10]
 
 
-def test_guest_that_is_still_starting_leaves_too(node, site):
-    site.hold("two")
-    site.wish("run", "two").send()
+@pytest.mark.parametrize("has_started", [True, False], ids=["running", "still starting"])
+def test_guest_leaves_within_the_grace_time(node, guest, has_started):
+    instance = run_job(guest, TASK) if has_started else get_job(guest, TASK).instances.get()
     take_back(node)
-    assert site.row("two").stopping
+    assert list_evicted(node, [instance]) == [True]
+    assert find_eviction_grace_s(instance, timezone.now()) == 60
 
 
-def test_pause_ends_by_itself(node, site):
+@pytest.mark.parametrize("has_started", [True, False], ids=["running", "still starting"])
+def test_guest_leaves_at_the_end_of_guest_hours(node, guest, has_started):
+    instance = run_job(guest, TASK) if has_started else get_job(guest, TASK).instances.get()
+    opening, closing = (f"{timezone.now() + timedelta(hours=hours):%H:%M}" for hours in (2, 3))
+    hours = {"zone": "UTC", "open": [{"from": opening, "to": closing}]}
+    node.preferences = parse_preferences({"guest_hours": hours})[0]
+    node.save(update_fields=["preferences"])
+    assert list_evicted(node, [instance]) == [True]
+
+
+def test_pause_refuses_new_work_and_ends_by_itself(node, guest):
     take_back(node, until=timezone.now() + timedelta(hours=3))
+    assert [reason["check"] for reason in list_decline_reasons(guest, TASK)] == ["lending"]
     with time_machine.travel(timezone.now() + timedelta(hours=3, seconds=1)):
-        site.run("two")
-        assert list_pauses(timezone.now()) == [] and site.job.status == "Running"
+        assert run_job(guest, TASK).deployment.status == "Running"
+        assert list_pauses(timezone.now()) == []
 
 
-def test_pause_of_another_machine_evicts_no_guest_on_this_one(node, site):
-    site.run("two")
+def test_pause_of_another_machine_evicts_no_guest_on_this_one(node, guest):
+    instance = run_job(guest, TASK)
     second = Node.objects.create(name="second", peer_id="second", identity=factories.make_owner("second"))
     pause_lending(node.identity, timezone.now(), node=second, evicts=True)
-    sweep(node)
-    assert not site.row("two").stopping and not load_lending_status(node.identity).paused
+    assert list_evicted(node, [instance]) == [False] and not load_lending_status(node.identity).paused
 
 
 def test_evicted_workspace_is_listed_with_its_disk_and_continues(node, other):
@@ -128,7 +147,7 @@ def test_evicted_workspace_is_listed_with_its_disk_and_continues(node, other):
         node=node, owner=other, name="home", used_bytes=GIB, last_allocation=guest.row("lab").pk
     )
     take_back(node)
-    confirm_stop(guest, "lab")
+    confirm_stop(guest.row("lab"))
     assert [work.disk_bytes for work in load_lending_status(other).sleeping] == [GIB]
 
     resume_lending(node.identity, timezone.now())
@@ -140,8 +159,8 @@ def test_evicted_workspace_is_listed_with_its_disk_and_continues(node, other):
     )
 
 
-def test_owners_program_evicts_only_from_its_card_and_only_after_30_seconds(node, other, gpu_guests):
-    watch, start, card = OwnerWatch(node), timezone.now(), gpu_guests[0].row("main").resources.gpus[0]
+def test_owners_program_evicts_only_from_its_card_and_only_after_30_seconds(node, guest, gpu_guests):
+    watch, start, card = OwnerWatch(node), timezone.now(), gpu_guests[0].resources.gpus[0]
     for second, used in ((0, [card]), (20, []), (30, [card]), (50, [card])):
         watch.review(used, start + timedelta(seconds=second))
     assert list_evicted(node, gpu_guests) == [False, False]
@@ -151,14 +170,9 @@ def test_owners_program_evicts_only_from_its_card_and_only_after_30_seconds(node
     watch.review([card], start + timedelta(seconds=70))
     assert LendingPause.objects.get().until == start + timedelta(minutes=15, seconds=70)
 
-    confirm_stop(gpu_guests[0], "main")
-    gpu_guests[0].bid(2, "main")
-    assert [reason["check"] for reason in Bid.objects.latest("pk").reasons] == ["lending"]
-    without_gpu = FakeOrchestrator(
-        other, node, factories.make_ensemble({"main": factories.make_allocation()}), key="c" * 64
-    )
-    without_gpu.run("main")
-    assert without_gpu.job.status == "Running"
+    confirm_stop(gpu_guests[0])
+    assert [reason["check"] for reason in list_decline_reasons(guest, build_gpu_task())] == ["lending"]
+    assert run_job(guest, TASK).deployment.status == "Running"
 
 
 @pytest.mark.parametrize(
@@ -181,7 +195,7 @@ def test_own_work_evicts_the_newest_guest_and_queues_automatically(node, gpu_gue
     own = factories.submit_ensemble(node, factories.make_owner(), build_gpu_task())
     assert deployment_advance(own.pk) == "Preparing"
     assert list_evicted(node, gpu_guests) == [False, True]
-    confirm_stop(gpu_guests[1], "main")
+    confirm_stop(gpu_guests[1])
     assert deployment_advance(own.pk) == "Provisioning"
 
 

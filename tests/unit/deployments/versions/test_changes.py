@@ -131,7 +131,7 @@ class Registry:
         self.tags = dict.fromkeys((DB, WORKER, PYTHON), OLD)
         self.asked: list[Workload] = []
 
-    def __call__(self, workload: Workload) -> str:
+    def __call__(self, workload: Workload, owner: object) -> str:
         self.asked.append(workload)
         if workload.image not in self.tags:
             raise Refusal("tag_unknown", "it does not exist")

@@ -13,6 +13,7 @@ from django.test import Client
 from capabilities.rules.refusal import Refusal
 from deployments.formats.bundle import compute_chunk_digest, encode_chunk_frames
 from deployments.formats.entries import BUNDLE_CHUNK_BYTES
+from deployments.lending.transfer_rate import GuestRateLimit
 from deployments.quotas.services import set_quota
 from deployments.uploads.services import get_upload_store
 from dmsweb.accounts.token.services import create_api_token
@@ -25,6 +26,7 @@ from dmsweb.api.uploads import (
     UploadMiddleware,
     read_upload_chunks,
 )
+from tests.support.guest_accounts import make_guest_account
 from tests.support.node.messaging import create_local_site
 from tests.support.storage.file_store import pack_files
 
@@ -103,6 +105,19 @@ def test_upload_requires_the_capability_to_add_deployment_files() -> None:
         status, problem = asyncio.run(answered(other, data))
         assert (status, problem["capability"]) == (403, "/dms/node/deployment/files/add")
         assert asyncio.run(answered({}, data))[0] == 401
+
+
+@pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+@pytest.mark.parametrize("path", [PATH, ARCHIVE_PATH])
+def test_upload_of_a_guest_account_uses_the_machines_rate_for_guests(path: str, monkeypatch: Any) -> None:
+    sizes: list[int] = []
+    monkeypatch.setattr(GuestRateLimit, "reserve", lambda self, size, **_: sizes.append(size) or 0.0)
+    data = encode_chunk_frames(PARTS) if path == PATH else pack_files(("a", random.randbytes(100_000)))
+    with create_local_site():
+        token = create_api_token(make_guest_account().user, "test", capabilities=[])
+        status, _ = asyncio.run(answered({"authorization": f"Bearer {token}"}, cut(data, 65_536), path))
+    assert status in (200, 201)
+    assert sum(sizes) == pytest.approx(len(data), rel=0.1)
 
 
 @pytest.mark.django_db(transaction=True, databases=["default", "nonces"])

@@ -140,7 +140,7 @@ def test_lending_lists_every_port_of_a_guest(dms, people, guest):
 def test_allowances_for_guests_go_to_everybody(dms, people):
     dms("machines allow public_ports images docker.io/library/thesis lab/tool:2")
     assert people.node.allowances == ["images lab/tool:2", "images thesis:latest", "public_ports"]
-    assert "only other sites need" in dms("machines allow public_ports --for bob", 1)
+    assert "only guests need" in dms("machines allow public_ports --for bob", 1)
     assert "not the name of an image" in dms("machines allow images /srv/media", 1)
     dms("machines allow images thesis --withdraw")
     assert people.node.allowances == ["images lab/tool:2", "public_ports"]

@@ -163,7 +163,7 @@ def test_user_labels_cannot_override_site_labels() -> None:
     labels = made("labels: {traefik.enable: true, empty: }")["Labels"]
     assert (labels["traefik.enable"], labels["empty"]) == ("true", "")
     assert made('labels: ["a=b=c"]')["Labels"]["a"] == "b=c"
-    assert "traefik.enable" not in made("labels: {traefik.enable: true}", of_other_site=True)["Labels"]
+    assert "traefik.enable" not in made("labels: {traefik.enable: true}", is_guest=True)["Labels"]
     direct = {"image": "app", "labels": {"dms.node": "another"}}
     assert container.build_container_labels(make_request(params=direct))["dms.node"] == "did:key:n"
 

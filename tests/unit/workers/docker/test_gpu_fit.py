@@ -95,7 +95,7 @@ def test_only_guests_avoid_a_toolkit_with_a_known_escape(tmp_path, monkeypatch, 
     monkeypatch.setenv("PATH", str(tmp_path))
     engine = SimpleNamespace(is_local=True, traits=EngineTraits())
     for is_guest in (True, False):
-        order = SimpleNamespace(of_other_site=is_guest, node_did="did:key:node", gpus=[make_gpu_facts(0)])
+        order = SimpleNamespace(is_guest=is_guest, node_did="did:key:node", gpus=[make_gpu_facts(0)])
         assert must_avoid_toolkit(engine, order) == (is_guest and is_unsafe)
     assert (check_toolkit_version() is not None) == is_unsafe
 
@@ -117,7 +117,7 @@ def choose_options_with_selinux(folder, files, gpu, *, rootless=False):
         file.write_text(text)
     traits = EngineTraits(selinux=True, rootless=rootless)
     engine = SimpleNamespace(is_local=True, runtimes=("runc", "nvidia"), traits=traits)
-    order = SimpleNamespace(of_other_site=False, gpus=[gpu])
+    order = SimpleNamespace(is_guest=False, gpus=[gpu])
     avoid_toolkit = must_avoid_toolkit(engine, order)
     return choose_gpu_options(engine, order.gpus, emulate_driver(folder), avoid_toolkit=avoid_toolkit)
 

@@ -15,6 +15,7 @@ from django.db import connection
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.statements import PlainText
 from capabilities.services import ensure_peer_identity
@@ -59,7 +60,7 @@ def link(here, there, row, tmp_path):
     Allocation.objects.update(spec=make_spec_document(execution=execution))
     Job.objects.create(deployment=row.deployment, site=there.did, epoch=3)
     grant_ensemble_access(there.did, row.deployment_id)
-    row.deployment.site = there.did
+    row.deployment.site, row.owner.kind = there.did, Identity.Kind.PEER
     call = Call(ensure_peer_identity(there.did), here.node, timezone.now(), source="peer")
 
     def answer(envelope):

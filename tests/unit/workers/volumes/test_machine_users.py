@@ -24,10 +24,11 @@ def run_as(tmp_path: Path, name: str, params: dict[str, Any] | None = None, **ch
         place.mkdir(parents=True, exist_ok=True)
     source = home / "data" if changes.pop("named", False) else folder
     allocation = SimpleNamespace(
-        owner=SimpleNamespace(user=SimpleNamespace(machine_user=name) if name else None),
+        owner=SimpleNamespace(
+            user=SimpleNamespace(machine_user=name) if name else None, is_guest=changes.pop("is_guest", False)
+        ),
         node=SimpleNamespace(name="box"),
         abilities=get_abilities(changes.pop("executor", "docker")),
-        deployment=SimpleNamespace(site=changes.pop("site", "")),
     )
     given = {"image": "x"} | (params or {})
     return (
@@ -41,7 +42,7 @@ def test_container_with_a_host_mount_runs_as_the_machine_user_of_its_owner(tmp_p
 
 @pytest.mark.parametrize(
     "changes",
-    [{"named": True}, {"site": "did:key:other"}, {"executor": "process"}, {"params": {"user": "7"}}],
+    [{"named": True}, {"is_guest": True}, {"executor": "process"}, {"params": {"user": "7"}}],
 )
 def test_container_user_is_unchanged_in_all_other_cases(tmp_path: Path, changes: dict[str, Any]) -> None:
     assert run_as(tmp_path, SOMEBODY.pw_name, **changes) == changes.get("params", {}).get("user")
