@@ -63,6 +63,14 @@ def invite(pc):
     return pc.site.json("machines", "invite", "--pool", "--connect", "anywhere")["Link"]
 
 
+def wait_until_running(laptop, name):
+    wait_for(
+        lambda: json.loads(laptop.run("dms", "show", name, "--json").stdout)["status"] == "Running",
+        what=f"the start of {name}",
+        timeout_s=TIMEOUT_S,
+    )
+
+
 def fetch_page(laptop, port):
     with Namespace(laptop.netns).entered(), socket.create_connection(("127.0.0.1", port), TIMEOUT_S) as link:
         link.sendall(b"GET / HTTP/1.0\r\n\r\n")
@@ -97,7 +105,7 @@ def test_guest_cannot_reach_the_lenders_machine_or_home(laptop, pc):
 
 def test_service_is_reached_by_every_command(laptop, tmp_path):
     laptop.run("dms", "run", "-d", "--name", "web", "--sleep-after", "1h", IMAGE, "sh", "-c", SERVER)
-    laptop.run("dms", "deployments", "wait", "web")
+    wait_until_running(laptop, "web")
     assert "web" in laptop.run("dms", "ps").stdout
     assert "dms.invalid" not in laptop.run("dms", "show", "web").stdout
 
@@ -116,14 +124,14 @@ def test_service_is_reached_by_every_command(laptop, tmp_path):
 
     laptop.run("dms", "stop", "web", "--grace", "0", "--wait")
     laptop.run("dms", "start", "web")
-    laptop.run("dms", "deployments", "wait", "web")
+    wait_until_running(laptop, "web")
 
 
 def test_python_api_runs_a_job(laptop):
     assert laptop.run(laptop.python, "-c", PROGRAM).stdout.strip() == "from Python"
 
 
-def test_dashboard_is_live_and_has_a_terminal(laptop):
+def test_dashboard_is_live_and_gives_the_browser_only_the_agents_cookie(laptop):
     link = laptop.run("dms", "open", "--no-browser").stdout.strip()
     with Namespace(laptop.netns).entered(), run_chromium() as browser:
         page, complaints = browser.new_page(), []
@@ -186,7 +194,7 @@ def test_job_continues_from_the_laptops_copy_at_the_second_friends(laptop, pc, s
 
 def test_removed_guest_loses_its_terminal_and_can_only_fetch_until_the_clean_up(laptop, pc, tmp_path):
     dms = ("dms", "--url", pc.name)
-    laptop.run(*dms, "deployments", "wait", "web")
+    wait_until_running(laptop, "web")
     laptop.run(
         *dms,
         "run",
