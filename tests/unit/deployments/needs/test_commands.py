@@ -40,7 +40,7 @@ UNCHECKED = {
         node/deployment/open/client/new node/deployment/open/token/new node/deployment/open/token/revoke
         node/deployment/publish node/deployment/update/hook/new node/deployment/update/hook/remove
         node/deployment/update/hook/renew node/peers/invite/end organisation/open site/settings/set token/revoke
-        site/connection/set user/invitation/revoke
+        site/connection/set user/invitation/revoke computer/invite computer/join computer/revoke me/login
     """,
     "Work keeps all that it has, at most in another place or order.": """
         node/hosts/lead node/queue/share node/template/remove node/volume/copy/cancel storage/move

@@ -8,6 +8,7 @@ from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
 from deployments.models import AcceptedSite, Deployment, LendingPause, OwnMachinesRule, UsageHour
+from dmsweb.accounts.token.services import create_api_token
 from node.actors.invocation import invoke
 from node.models import Computer, Onboarding, Peer
 from tests.support.deployments import factories
@@ -120,3 +121,16 @@ def test_owner_blocks_ends_and_cleans_up_after_a_guest_account(people):
     clean_path = reverse("lending-clean", args=[lena.did])
     assert "It is disabled for good" in browser.get(clean_path).text
     assert 'id="guest-accounts"' not in browser.post(clean_path, follow=True).text
+
+
+def test_owner_revokes_one_computer_of_a_guest_account(people):
+    lena = make_guest_account("lena")
+    lost, kept = (
+        Computer.objects.create(
+            identity=lena, endpoint_key=byte * 32, name=name, token_key=create_api_token(lena.user, name)[:15]
+        )
+        for byte, name in (("ab", "macbook"), ("cd", "desktop"))
+    )
+    page = people.client("alice").post("/lending/", {"revoke_computer": lost.pk}, follow=True).text
+    assert "Revoke desktop of lena" in page and "Revoke macbook of lena" not in page
+    assert list(Computer.objects.all()) == [kept]
