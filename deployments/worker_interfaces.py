@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
-from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.workload.model import Workload
 from deployments.exec.rules import SshCommand
@@ -18,6 +17,7 @@ from deployments.logs.rules.query import LogQuery
 from deployments.logs.rules.text import LogPiece
 
 if TYPE_CHECKING:
+    from capabilities.models import Identity
     from deployments.formats.bundle import Bundle
     from deployments.models import Allocation
     from deployments.results.reader import ResultsReader
