@@ -7,11 +7,13 @@ import json
 import re
 import shutil
 import socket
+import time
 from pathlib import Path
 
 import pytest
 from playwright.sync_api import expect
 
+from dmsweb.client.checkpoints.store import CheckpointStore
 from tests.e2e.browser import TIMEOUT_MS, run_chromium
 from tests.e2e.week.interruptions import START_LINE
 from tests.support.connections import list_tracebacks
@@ -69,6 +71,13 @@ def wait_until_running(laptop, name):
         what=f"the start of {name}",
         timeout_s=TIMEOUT_S,
     )
+
+
+def find_copy_time(laptop):
+    copies = (
+        CheckpointStore(folder).find_checkpoint() for folder in laptop.folder.glob(".dms/checkpoints/*/copy")
+    )
+    return max((copy.taken_at for copy in copies if copy), default=0)
 
 
 def fetch_page(laptop, port):
@@ -167,9 +176,9 @@ def test_job_continues_from_the_laptops_copy_at_the_second_friends(laptop, pc, s
     (tmp_path / "revision").write_text("1\n")
     command = ("dms", *JOB, IMAGE, "sh", "job.sh")
     with laptop.open_terminal(tmp_path, *command) as terminal:
-        wait_for(
-            lambda: list((laptop.folder / ".dms").rglob("checkpoint")), what="a copy", timeout_s=TIMEOUT_S
-        )
+        terminal.wait_for_output("saved 1")
+        saved_at = time.time()
+        wait_for(lambda: find_copy_time(laptop) > saved_at, what="a copy", timeout_s=TIMEOUT_S)
         (old_id,) = (job["id"] for job in pc.list_jobs() if job["name"] == "count")
         pc.cut_power()
         terminal.wait_for_output("waiting for")
