@@ -8,6 +8,7 @@ import threading
 import time
 from collections import defaultdict
 from contextlib import suppress
+from typing import BinaryIO
 
 from capabilities.rules.legacy_text import is_gap_notice
 from capabilities.rules.product import DMS
@@ -110,6 +111,13 @@ class StartProgress:
             return
 
 
+def _is_mixed_with_messages(stream: BinaryIO) -> bool:
+    """Say whether a stream ends where our messages do: on the terminal, or in one file, as after `2>&1`."""
+    with suppress(OSError):
+        return stream.isatty() or os.path.sameopenfile(stream.fileno(), sys.stderr.fileno())
+    return False
+
+
 class CommandOutput:
     """Prints the two streams, or with `collects` keeps them for a JSON document.
 
@@ -148,7 +156,7 @@ class CommandOutput:
             self._chunks[stream].append(text)
             return
         target = (sys.stdout if stream == "stdout" else sys.stderr).buffer
-        self._progress.yield_to_output(ends_line=text.endswith(b"\n") or not target.isatty())
+        self._progress.yield_to_output(ends_line=text.endswith(b"\n") or not _is_mixed_with_messages(target))
         try:
             target.write(text)
             target.flush()
