@@ -53,7 +53,6 @@ HTTPS = _public.scheme == "https"
 DMS_TLS_SELF = is_tls_self_signed()
 SECURE_PROXY_SSL_HEADER = ("HTTP_X_FORWARDED_PROTO", "https") if HTTPS else None
 SESSION_COOKIE_SECURE = CSRF_COOKIE_SECURE = HTTPS or DMS_TLS_SELF
-SECURE_SSL_REDIRECT = HTTPS
 # Signed envelopes are taken at every address of the site: their signatures count, and not the way that they took.
 DMS_ENVELOPE_PATHS = r"^api/v1/actor/(send|invoke|broadcast)$"
 SECURE_REDIRECT_EXEMPT = [r"^livez$", r"^readyz$", r"^tls/allowed$", DMS_ENVELOPE_PATHS]
@@ -62,8 +61,9 @@ SECURE_HSTS_SECONDS = env_int("DMS_HSTS_S", 31_536_000) if HTTPS else 0
 SECURE_HSTS_INCLUDE_SUBDOMAINS = HTTPS and env_bool("DMS_HSTS_SUBDOMAINS", False)
 SECURE_HSTS_PRELOAD = HTTPS and env_bool("DMS_HSTS_PRELOAD", False)
 # `check --deploy` recommends subdomains and preload, but only the operator knows whether those hosts have TLS.
-# Nor does it recognize a subclass of SecurityMiddleware.
-SILENCED_SYSTEM_CHECKS = ["security.W001", "security.W005", "security.W021"]
+SILENCED_SYSTEM_CHECKS = ["security.W005", "security.W021"]
+if HTTPS:
+    SILENCED_SYSTEM_CHECKS.append("security.W008")  # HttpsRedirectMiddleware replaces SECURE_SSL_REDIRECT
 SECURE_CONTENT_TYPE_NOSNIFF = True
 SECURE_REFERRER_POLICY = "same-origin"
 X_FRAME_OPTIONS = "DENY"
@@ -109,7 +109,8 @@ if (BASE_DIR / "devtools").is_dir():
     TEST_RUNNER = "tests.launcher.django_runner.Runner"
 MIDDLEWARE = [
     "dmsweb.middleware.RequestIdMiddleware",
-    "dmsweb.accounts.computer.middleware.TunnelSecurityMiddleware",
+    "django.middleware.security.SecurityMiddleware",
+    "dmsweb.accounts.computer.middleware.HttpsRedirectMiddleware",
     "whitenoise.middleware.WhiteNoiseMiddleware",
     "dmsweb.dashboard_host.DashboardHostMiddleware",
     "django.contrib.sessions.middleware.SessionMiddleware",

@@ -1,10 +1,11 @@
 """Django middleware for the requests that `gate.py` has admitted from a computer at the iroh endpoint."""
 
+import re
 from collections.abc import Callable
 from typing import Final
 
+from django.conf import settings
 from django.http import HttpRequest, HttpResponse, HttpResponsePermanentRedirect
-from django.middleware.security import SecurityMiddleware
 from django.urls import ResolverMatch
 
 from capabilities.rules.product import DMS
@@ -30,12 +31,18 @@ def get_tunnel_token_key(request: HttpRequest) -> str:
     return str(getattr(request, "scope", {}).get(TOKEN_KEY, ""))
 
 
-class TunnelSecurityMiddleware(SecurityMiddleware):
-    """Django's SecurityMiddleware, which here does not redirect a computer to https. QUIC has encrypted its request."""
+class HttpsRedirectMiddleware:
+    """Redirects to https as SECURE_SSL_REDIRECT would, but not a computer. QUIC has encrypted its request."""
 
-    def process_request(self, request: HttpRequest) -> HttpResponsePermanentRedirect | None:
-        """Redirect to https if the site requires it, unless the request has come through the endpoint."""
-        return None if get_tunnel_token_key(request) else super().process_request(request)
+    def __init__(self, get_response: Callable[[HttpRequest], HttpResponse]) -> None:
+        self.get_response = get_response
+
+    def __call__(self, request: HttpRequest) -> HttpResponse:
+        if settings.HTTPS and not (request.is_secure() or get_tunnel_token_key(request)):
+            path = request.path.lstrip("/")
+            if not any(re.search(pattern, path) for pattern in settings.SECURE_REDIRECT_EXEMPT):
+                return HttpResponsePermanentRedirect(f"https://{request.get_host()}{request.get_full_path()}")
+        return self.get_response(request)
 
 
 class ComputerViewsMiddleware:

@@ -34,7 +34,7 @@ def request(method, target, *headers):
 
 
 def test_only_envelopes_are_accepted_without_tls_or_an_allowed_host_name(echo, settings):
-    settings.SECURE_SSL_REDIRECT = True
+    settings.HTTPS = True
     client = Client(headers={"Host": "192.0.2.9:8765"})
     answer = client.post(INVOKE, echo, content_type="application/json")
     assert parse_reply(Envelope.parse(answer.content)) == {"Text": "x"}

@@ -9,13 +9,11 @@ import pytest
 from allauth.mfa.recovery_codes.internal.auth import RecoveryCodes
 from allauth.mfa.totp.internal.auth import TOTP, generate_totp_secret
 from allauth.usersessions.models import UserSession
-from django.test import Client, RequestFactory
+from django.test import Client
 from django.urls import ResolverMatch, URLResolver, get_resolver
 
 from dmsweb.accounts.computer.middleware import (
     LIBRARY_VIEWS,
-    TOKEN_KEY,
-    TunnelSecurityMiddleware,
     requires_account,
 )
 from dmsweb.accounts.services import create_login_link, set_user_active
@@ -219,12 +217,13 @@ def test_login_works_with_the_settings_of_a_site_behind_a_tls_proxy(agent, setti
     assert not agent.can_open_socket(origin="http://elsewhere.example")
 
 
-def test_only_a_computer_is_spared_the_redirect_to_https(settings):
-    settings.SECURE_SSL_REDIRECT = True
-    middleware, request = TunnelSecurityMiddleware(print), RequestFactory().get("/", HTTP_HOST=TUNNEL_HOST)
-    assert middleware.process_request(request).status_code == 301
-    request.scope = {TOKEN_KEY: "key"}
-    assert middleware.process_request(request) is None
+def test_only_a_computer_is_spared_the_redirect_to_https(agent, settings):
+    settings.HTTPS = True
+    browser = Client(headers={"Host": TUNNEL_HOST})
+    response = browser.get("/deployments/?page=2")
+    assert (response.status_code, response["Location"]) == (301, f"https://{TUNNEL_HOST}/deployments/?page=2")
+    assert browser.get("/livez").status_code == 200
+    assert agent.log_in().get_header(b"location") == "/"
 
 
 def test_login_link_of_a_computer_asks_for_the_second_factor(site, agent):
