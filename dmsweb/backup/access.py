@@ -25,7 +25,7 @@ from deployments.models import Access, Deployment, Hook, ServiceToken, Sharing, 
 from dmsweb.accounts.models import ApiToken, PersonInvitation, User
 from dmsweb.backup.databases import get_database_vendor
 from dmsweb.home import Home
-from node.models import Computer, Invitation, Peer
+from node.models import Computer, GuestAgreement, Invitation, Peer
 from node.notices.models import Channel
 
 ALIAS: Final = "replaced"
@@ -80,6 +80,13 @@ def _list_access_kinds(now: datetime) -> list[AccessKind]:
             lambda rows: rows.update(revoked_at=now, expiry=now),
         ),
         AccessKind("joined computers", Computer.objects.all(), ("endpoint_key", "token_key")),
+        AccessKind(
+            "agreements with guests",
+            GuestAgreement.objects.filter(unexpired, ended_at=None),
+            ("pk",),
+            # The running site then revokes the guest's tokens and stops the work, as after any expiry.
+            lambda rows: rows.update(expires_at=now),
+        ),
         AccessKind("service tokens", ServiceToken.objects.filter(unexpired), ("digest",)),
         AccessKind("deploy hooks", Hook.objects.filter(unexpired), ("digest",)),
         AccessKind("notification channels", Channel.objects.exclude(sealed=None), ("pk",)),

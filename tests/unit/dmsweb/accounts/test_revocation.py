@@ -12,9 +12,10 @@ from django.db import transaction
 from django.test import Client
 from django.utils import timezone
 
-from capabilities.models import Credential, Token
+from capabilities.models import Credential, Identity, Token
 from capabilities.selectors import get_site_identity
-from capabilities.services import grant_capabilities
+from capabilities.services import authorize, grant_capabilities
+from deployments.guests.services import enforce_guest_agreements
 from deployments.models import Hook, ServiceToken, Sharing, SubnetClient, WebAddress
 from dmsweb.accounts.models import ApiToken, LoginLink, PersonInvitation, User
 from dmsweb.accounts.token.services import create_api_token
@@ -23,6 +24,7 @@ from dmsweb.setup.upgraded import SIGNS
 from node.models import Invitation, Node
 from node.notices.models import Channel
 from tests.support.deployments.updates import make_service
+from tests.support.guest_accounts import make_guest_account
 from tests.support.web.published_service import PublishedService
 
 pytestmark = pytest.mark.ci
@@ -141,6 +143,24 @@ def test_restore_ends_removed_access_and_names_what_it_cannot_end(
     assert report["ended"]["accounts"] == ["charlie"]
     assert list(report["to_review"]) == ["roles", "granted capabilities"]
     assert report["to_review"]["roles"] == ["bob is deployer"]
+
+
+def test_restore_does_not_revive_the_agreement_of_a_guest(
+    people: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("lena", "omar"):
+        make_guest_account(name)
+    token = create_api_token(people.alice, "admin")
+    call(token, "/dms/node/peers/block", DID="omar")
+    call(token, "/dms/node/peers/unblock", DID="omar")
+    replaced = read_access_after(lambda: call(token, "/dms/node/peers/end", DID="lena"), monkeypatch)
+
+    report = access.end_removed_access(replaced)
+    enforce_guest_agreements(timezone.now())
+
+    assert report["ended"] == {"agreements with guests": ["agreement with lena"]}
+    guests = Identity.objects.filter(kind=Identity.Kind.GUEST)
+    assert [guest.name for guest in guests if authorize(guest, f"{DEPLOYMENT}/new").allowed] == ["omar"]
 
 
 def test_restore_over_another_site_ends_nothing_and_lists_all_access(
