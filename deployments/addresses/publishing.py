@@ -33,7 +33,7 @@ from deployments.addresses.rules import (
 )
 from deployments.addresses.selectors import Publication, is_address_public, query_web_addresses
 from deployments.addresses.services import revoke_service_tokens
-from deployments.addresses.visits import filter_free_web_names
+from deployments.addresses.visits import filter_free_web_names, filter_permitted_web_names
 from deployments.ensemble.manifest import format_manifest_key
 from deployments.ensemble.model import Ensemble
 from deployments.ensemble.parse import parse_ensemble
@@ -325,7 +325,7 @@ def _list_candidate_names(owner: Identity, deployment: str, port: WebPort) -> li
     """Return the names that a port may get. The last one is this person's own."""
     names = suggest_web_names(deployment, *port)
     digest = hashlib.sha256(ascii((owner.did, deployment, *port)).encode()).hexdigest()
-    return [*names, f"{names[0]}-{digest[:8]}"]
+    return [*filter_permitted_web_names(owner, names), f"{names[0]}-{digest[:8]}"]
 
 
 def _build_url(name: str, own_domain: str | None) -> str:

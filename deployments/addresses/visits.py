@@ -36,16 +36,25 @@ def ensure_web_address(allocation: Allocation, port: int) -> WebAddress:
     # Another deployment of the same name runs, too, and the name alone leads to that one.
     only = "" if name_holder is None or name_holder.pk == deployment.pk else deployment.pk
     while (address := find_existing(only=only)) is None:
-        name = _pick_free_name(deployment.name, service, port)
+        name = _pick_free_name(deployment, service, port)
         # Somebody else may just have opened the same port, or have taken the name.
         with suppress(IntegrityError), transaction.atomic():
             WebAddress.objects.create(name=name, only=only, allocation=label, **values)
     return address
 
 
-def _pick_free_name(deployment: str, allocation: str, port: int) -> str:
-    names = suggest_web_names(deployment, allocation, port)
-    return next(iter(filter_free_web_names(names)), f"{names[0]}-{secrets.token_hex(4)}")
+def _pick_free_name(deployment: Deployment, allocation: str, port: int) -> str:
+    names = suggest_web_names(deployment.name, allocation, port)
+    free_names = filter_free_web_names(filter_permitted_web_names(deployment.owner, names))
+    return next(iter(free_names), f"{names[0]}-{secrets.token_hex(4)}")
+
+
+def filter_permitted_web_names(owner: Identity, short_names: list[str]) -> list[str]:
+    """Return the short names that an owner may take.
+
+    A guest gets none. It could take `login` below the lender's domain, and would learn which names are in use.
+    """
+    return [] if owner.is_guest else short_names
 
 
 def filter_free_web_names(names: list[str]) -> list[str]:

@@ -1,11 +1,15 @@
 """A guest of either kind gets none of the rights and data that the site's own people have."""
 
+import re
 from pathlib import Path
 
 import pytest
 from django.conf import settings
 
 from capabilities.rules.refusal import Refusal
+from deployments.addresses.publishing import predict_web_addresses
+from deployments.addresses.rules import WebPort
+from deployments.addresses.visits import ensure_web_address
 from deployments.backups.selectors import (
     explain_backup_blocker,
     find_unsavable_volumes,
@@ -82,6 +86,13 @@ def test_datasets_and_disk_images_of_the_site_are_out_of_reach(guest):
     image = VmImage.objects.create(owner=alice, name="office", bundle="a" * 64)
     assert (list(list_mountable_datasets(bob)), find_disk_image(bob, "office")) == ([dataset], image)
     assert (list(list_mountable_datasets(guest)), find_disk_image(guest, "office")) == ([], None)
+
+
+def test_web_address_never_gets_a_short_name(guest):
+    instance = run_job(guest, make_container_ensemble(metadata={"name": "login"}))
+    [predicted] = predict_web_addresses(guest, "login", [WebPort("web", 80)]).values()
+    for name in (predicted.name, ensure_web_address(instance, 80).name):
+        assert re.fullmatch("[a-z]+-[0-9a-f]{8}", name)
 
 
 def test_results_leave_a_reserve_on_the_disk(guest):
