@@ -195,9 +195,8 @@ class Numbers(BidNumbers):
     results_copies_at_once: int = 4
     results_snapshots_at_once: int = 2
     checkpoints_kept: int = 10  # a client's copies of the results of its jobs at joined sites
-    checkpoints_kept_s: float = (
-        30 * 86_400.0
-    )  # since a client has submitted such a job, or copied its results
+    # Counted since a client has submitted such a job, or copied its results.
+    checkpoints_kept_s: float = 30 * 86_400.0
     takeover_hint_s: float = 300.0  # `run` has waited so long for a site when it names the way to another one
     # Work waits for the results of another node or site until so long after the end.
     results_late_s: float = 7 * 86_400.0

@@ -60,7 +60,6 @@ def hook_set(request: HttpRequest, pk: str) -> HttpResponse:
             payload = {"ID": pk, "Pull": "pull" in request.POST, "Workflow": request.POST.get("workflow")}
             response = invoke_as_user(request, f"{HOOK}/{'renew' if act == 'renew' else 'new'}", payload)
             address = request.build_absolute_uri(response["Site"] + response["Path"])
-            return show_settings(
-                head, address.removeprefix(f"http://{TUNNEL_HOST}")
-            )  # that host leads nowhere
+            # Nobody can call a hook at the host of a computer's connection, so only the path is shown.
+            return show_settings(head, address.removeprefix(f"http://{TUNNEL_HOST}"))
     return redirect("deployment-settings", pk=pk)

@@ -2,7 +2,6 @@
 
 from typing import TypedDict
 
-from django.db.models import Q
 from pydantic import Field
 
 from capabilities.models import Identity
@@ -21,6 +20,7 @@ from deployments.quotas.services import (
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
 from node.actors.rules.shapes import Shaped
+from node.guests.agreement_selectors import query_account_holders
 
 SET = "/dms/node/quota/set"
 ACCOUNT_HINT = f"give an account's name or a DID; {DMS} people list shows them"
@@ -143,8 +143,7 @@ def quota_change(call: Call, request: QuotaSetRequest) -> QuotaResponse:
 @behavior("/dms/node/quota/list", request=Empty, response=QuotaListResponse)
 def quota_list(call: Call, request: Empty) -> QuotaListResponse:
     """List the limits and the use of every account."""
-    has_account = Q(kind=Identity.Kind.USER) | Q(guest_agreement__isnull=False)
-    people = list(Identity.objects.filter(has_account).order_by("name", "pk"))
+    people = list(query_account_holders())
     rows = {row.identity_id: read_quota_limits(row) for row in Quota.objects.all()}
     everybody, used = rows.get(None, AccountLimits()), sum_quota_usage(people)
     return QuotaListResponse(

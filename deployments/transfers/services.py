@@ -134,8 +134,9 @@ def explain_copy_blocker(volume: Volume) -> str:
 
 def explain_keeping_blocker(volume: Volume) -> str:
     """Return why this site makes neither a backup nor a dataset of a volume; empty if its row has no reason."""
-    is_guests = volume.owner is not None and volume.owner.is_guest
-    return "it belongs to a guest" if is_guests else explain_copy_blocker(volume)
+    if volume.owner and volume.owner.is_guest:
+        return "it belongs to a guest"
+    return explain_copy_blocker(volume)
 
 
 def require_transfer_support(node: Node) -> None:

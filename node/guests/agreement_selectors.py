@@ -40,6 +40,12 @@ def query_guest_agreements() -> QuerySet[GuestAgreement]:
     return GuestAgreement.objects.select_related("identity__user").order_by("identity__name")
 
 
+def query_account_holders() -> QuerySet[Identity]:
+    """Return the site's own people and the guest accounts that the lender has not removed, by name."""
+    has_account = Q(kind=Identity.Kind.USER) | Q(guest_agreement__isnull=False)
+    return Identity.objects.filter(has_account).order_by("name", "pk")
+
+
 def list_guest_accounts(now: datetime) -> list[GuestAccount]:
     """Return the guest accounts with their computers."""
     return [

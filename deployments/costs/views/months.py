@@ -11,7 +11,6 @@ from urllib.parse import urlencode
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
 from django.core.paginator import Paginator
-from django.db.models import Q
 from django.http import Http404, HttpRequest, HttpResponse, HttpResponseBase
 from django.shortcuts import redirect, render
 from django.urls import reverse
@@ -19,7 +18,7 @@ from django.utils import timezone
 from django.views.decorators.http import require_http_methods
 
 from capabilities.caller import get_caller_identity
-from capabilities.models import Identity, Team
+from capabilities.models import Team
 from capabilities.rules.refusal import Refusal
 from deployments.costs import selectors
 from deployments.costs.behaviors import statements
@@ -61,6 +60,7 @@ from deployments.models import Charge, Statement
 from deployments.selectors import visible_to
 from deployments.sharing.checks import CheckedStream, find_capability_refusal
 from node.actors import invocation
+from node.guests.agreement_selectors import query_account_holders
 from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
 from node.pages.rules.charts import ColumnChart, build_column_chart, format_day_label
 from node.pages.rules.spreadsheets import write_csv
@@ -279,9 +279,7 @@ def budgets(request: HttpRequest) -> HttpResponse:
         except Refusal as refusal:
             error = refusal.detail_with_hint
     may_set = invocation.can_invoke(viewer, BUDGET_SET)
-    people = Identity.objects.filter(Q(kind=Identity.Kind.USER) | Q(guest_agreement__isnull=False)).order_by(
-        "name"
-    )
+    people = query_account_holders()
     context = {
         "budgets": list_visible_budget_usage(viewer, timezone.now()),
         "holders": [*map(str, people), *map(str, Team.objects.select_related("organisation"))]
