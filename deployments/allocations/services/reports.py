@@ -137,7 +137,7 @@ def _lock_reported_instances(reports: Sequence[InstanceReport]) -> dict[str, All
     )
     deployments = {row.pk: row for row in locked.filter(pk__in={report.deployment_id for report in reports})}
     unended = Allocation.objects.exclude(status__in=states.ALLOCATION_TERMINAL).order_by()
-    rows = unended.select_related("node").in_bulk({report.key for report in reports})
+    rows = unended.select_related("node", "owner").in_bulk({report.key for report in reports})
     for row in rows.values():
         row.deployment = deployments[row.deployment_id]
     return rows

@@ -107,6 +107,14 @@ def test_query_count_of_completion_does_not_grow_with_batch_size(node):
     assert counts[0] == counts[1]
 
 
+def test_batch_of_starts_does_not_load_the_owner_of_each_instance(node):
+    advance_deployments(submit_deployments(node, [0.01] * 4))
+    rows = list(Allocation.objects.all())
+    with CaptureQueriesContext(connection) as queries:
+        report_started(rows)
+    assert sum('FROM "capabilities_identity"' in query["sql"] for query in queries) < len(rows)
+
+
 def test_a_deployment_that_cannot_advance_does_not_fail_its_batch(node):
     broken, good = submit_deployments(node, [0.1, 0.1], "service")
     advance_deployments([broken, good])
