@@ -1,6 +1,7 @@
 """The session that the command line and the Python API share: required and optional requests, and progress."""
 
 import math
+import os
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -94,7 +95,15 @@ class SiteSession(ABC):
             # An empty address would mean this machine's site. A given token cannot be meant for all of them.
             self.url, self.token = ", ".join(site.url for site in self.sites), ""
         elif self.sites:
-            self.url, self.token = self.sites[0].url, self.token or self.sites[0].token
+            site = self.sites[0]
+            if site.name and self._has_token_of_other_site():
+                self.token = ""
+            self.url, self.token = site.url, self.token or site.token
+
+    def _has_token_of_other_site(self) -> bool:
+        """DMS_TOKEN belongs to DMS_URL, or else to the person's own site. A lender must not get it."""
+        is_default_url = bool(self.url) and self.url == os.environ.get("DMS_URL")
+        return self.token == os.environ.get("DMS_TOKEN") and not is_default_url
 
     def select_site(self, site: SavedLogin) -> None:
         """Send all further requests to one of the `sites`."""

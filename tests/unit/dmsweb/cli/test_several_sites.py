@@ -319,3 +319,16 @@ def test_one_site_costs_no_question_and_no_import(alice):
     assert process.stdout.splitlines()[-1] == "[0, 0, 0] []", process.stderr
     assert not alice.list_requests("/plan")
     assert "On" not in alice.list_requests("/new")[0]
+
+
+def test_token_of_the_environment_does_not_reach_a_joined_site(laptop, alice, bob, monkeypatch):
+    monkeypatch.setenv("DMS_URL", "https://own.invalid")
+    monkeypatch.setenv("DMS_TOKEN", "token-of-my-own-site")
+    laptop("ps --url alice")
+    assert Client("alice").list() == []
+    monkeypatch.delenv("DMS_URL")
+    bob.login.delete(Home.from_environment())
+    laptop("ps")
+    assert "the token of another site" in laptop("ps --token chosen", 1).err
+    monkeypatch.setenv("DMS_URL", "alice")
+    assert "the token of another site" in laptop("ps", 1).err
