@@ -15,6 +15,9 @@ if TYPE_CHECKING:
 class SiteRefusal(Refusal):
     """A refusal that came from the site; `document` is the problem document that it sent."""
 
+    # The site has never responded to this client, so the refusal interrupts no work that is worth a wait.
+    precedes_contact = False
+
     def __init__(self, document: Mapping[str, Any], status: int) -> None:
         default_code = "timed_out" if status == HTTPStatus.REQUEST_TIMEOUT else "refused"
         code = str(document.get("type", "")).rpartition(":")[2] or default_code

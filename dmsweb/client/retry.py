@@ -7,6 +7,7 @@ from http import HTTPStatus
 
 from capabilities.rules.backoff import compute_backoff_s
 from capabilities.rules.refusal import Refusal
+from dmsweb.client.errors import SiteRefusal
 from node.actors.rules.headers import IN_PROGRESS
 
 # A joined site does not answer. The agent says so in its place.
@@ -64,13 +65,15 @@ def retry_while_unreachable[Result](
     """Do the work, and again after a pause while the connection is broken or the site restarts.
 
     The patience begins at the first break, and anew at each one before which `progress` has changed.
-    `also` has further codes after which to try again.
+    `also` has further codes after which to try again. A joined site that was off from the start gets no patience.
     """
     until, retries, reached = 0.0, 0, -1
     while True:
         try:
             return work()
         except Refusal as refusal:
+            if refusal.code == SITE_OFFLINE and isinstance(refusal, SiteRefusal) and refusal.precedes_contact:
+                raise
             if progress() != reached:
                 until, retries, reached = time.monotonic() + RETRY_TIMEOUT_S, 0, progress()
             pause_s = compute_backoff_s(retries, first_s=0.5)

@@ -420,6 +420,7 @@ class Transport:
 
     def _translate_error_response(self, response: BaseHTTPResponse) -> Refusal:
         refusal = _parse_refusal(response)
+        refusal.precedes_contact = self._honours_keys is None
         if SUPPORT_HEADER in response.headers or refusal.code != "refused" or not (proxy := self.proxy):
             return refusal
         answer = f"{response.status} {response.reason}"
@@ -492,7 +493,7 @@ def _build_not_a_site_refusal(url: str) -> Refusal:
     return Refusal("not_a_site", f"{url} does not answer like a DMS site", hint="check the address of --url")
 
 
-def _parse_refusal(response: BaseHTTPResponse) -> Refusal:
+def _parse_refusal(response: BaseHTTPResponse) -> SiteRefusal:
     try:
         document = loads(read_whole_body(response))
     except ValueError, RecursionError:

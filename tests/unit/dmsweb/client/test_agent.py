@@ -18,7 +18,7 @@ from dmsweb.client.agent.diagnosis import check_joined_site
 from dmsweb.client.agent.server import Agent
 from dmsweb.client.agent.settings import save_connection_settings
 from dmsweb.client.joining import choose_site_name
-from dmsweb.client.retry import SITE_OFFLINE
+from dmsweb.client.retry import SITE_OFFLINE, retry_while_unreachable
 from dmsweb.client.saved_login import SavedLogin
 from dmsweb.client.transport import Transport
 from dmsweb.home import Home
@@ -143,6 +143,21 @@ def test_pc_that_is_off_is_reported_with_the_time_when_it_was_last_seen(pc, clie
         assert raised.value.code == SITE_OFFLINE
     pc.is_on = True
     assert client.get("/me/") == {"name": "lena"}
+
+
+def test_transfer_waits_only_for_a_pc_that_has_answered(pc, client):
+    def request():
+        try:
+            return client.get("/me/")
+        finally:
+            pc.is_on = True
+
+    pc.is_on = False
+    with pytest.raises(Refusal, match="pc does not answer"):
+        retry_while_unreachable(request)
+    client.get("/me/")
+    pc.is_on = False
+    assert retry_while_unreachable(request) == {"name": "lena"}
 
 
 def test_request_that_may_have_arrived_is_not_reported_as_unsent(pc, client):
