@@ -47,7 +47,12 @@ class Home:
     @property
     def has_site(self) -> bool:
         """Whether a site has been started in this home. A laptop's home holds only logins and caches."""
-        return self.path("secrets", "cli-token").exists()
+        try:
+            self.path("secrets", "cli-token").stat()
+        except OSError as error:
+            # The site may belong to another user, or have no administrator and so no token.
+            return isinstance(error, PermissionError) or self.path("db", "dms.sqlite3").exists()
+        return True
 
     @property
     def autostart_unit(self) -> Path:

@@ -27,7 +27,7 @@ from dmsweb.cli.common.output import Output
 from dmsweb.cli.common.server_only import require_server
 from dmsweb.cli.common.terminal_filter import get_unfiltered_stdout
 from dmsweb.cli.help.table import spell_command
-from dmsweb.client.saved_login import SavedLogin
+from dmsweb.client.saved_login import SavedLogin, list_joined_sites
 from dmsweb.client.session import SiteSession
 from dmsweb.home import Home
 from node.actors.rules.headers import FIELD
@@ -109,6 +109,12 @@ class Session(SiteSession):
     def is_laptop(self) -> bool:
         """Whether this computer has no site: none is named, logged in to, or set up in the home."""
         return not (self.url or self.home.has_site or SavedLogin.load(self.home))
+
+    def ignore_joined_default(self) -> None:
+        """Ignore a DMS_URL that names a joined site. It says where work runs, not who this computer is."""
+        joined = {word for site in list_joined_sites(self.home) for word in (site.name, site.url)}
+        if self.url in joined and self.url == os.environ.get("DMS_URL"):
+            self.url = self.token = ""
 
     def _invoke(self, path: str, payload: Mapping[str, object], timeout_s: float | None) -> object:
         def attempt(ask_first: bool) -> tuple[object, list[str]]:

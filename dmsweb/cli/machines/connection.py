@@ -42,6 +42,7 @@ connect_option = click.option(
 )
 def connection(session: Session, mode: str | None, relays: str | None) -> None:
     """Store the mode or the relays. Without either, show the state and the open connections."""
+    session.ignore_joined_default()
     if session.is_laptop and (CLIENT_ONLY or list_joined_sites(session.home)):
         _configure_computer(session, mode, relays)
         return

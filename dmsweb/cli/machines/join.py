@@ -36,6 +36,7 @@ from node.peers.rules.invitations import WORKER_REDEEM_CAPABILITY, InvitationLin
 def join(session: Session, link: str, yes: bool, connect_mode: str | None) -> None:
     """Show what joining means, and join if the person agrees."""
     invitation = InvitationLink.parse(link)
+    session.ignore_joined_default()
     if session.is_laptop or invitation.offers == ACCOUNT_LINK_OFFERS:
         _join_as_computer(session, invitation, connect_mode)
     else:

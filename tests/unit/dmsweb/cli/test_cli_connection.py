@@ -1,8 +1,10 @@
-"""`machines connection`, and the questions that `invite --pool` and `join` ask."""
+"""`machines connection`, the questions that `invite --pool` and `join` ask, and a laptop's side of them."""
 
 import io
 import json
+import os
 import sys
+from dataclasses import replace
 from unittest.mock import Mock
 
 import pytest
@@ -13,14 +15,51 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.statements import PlainText
 from deployments.remote.services.goodbye import record_goodbye
 from dmsweb.cli.machines.connection import list_consent_options
-from node.models import Invitation, Onboarding
+from dmsweb.client.agent.settings import load_connection_settings
+from dmsweb.client.saved_login import list_joined_sites
+from dmsweb.client.transport import Transport
+from dmsweb.home import Home
+from node.actors import invocation
+from node.models import Computer, Invitation, Onboarding
 from node.peers.rules.consent import QUESTION, SET_CONNECTION
 from node.peers.rules.invitations import InvitationLink
 from node.peers.services.endpoint import load_endpoint_settings
 from node.peers.services.peers import record_peer_failure, record_peer_seen
 from tests.support.endpoint_status import OWN_ADDRESS, build_link_of_home_site
+from tests.support.friend_sites import run_joined_site
 
 pytestmark = [pytest.mark.ci, pytest.mark.usefixtures("endpoint")]
+
+
+@pytest.fixture(autouse=True)
+def home(tmp_path):
+    """The home of `dms`, in which a site has run."""
+    home = Home(tmp_path)
+    home.path("secrets").mkdir()
+    home.path("secrets", "cli-token").touch()
+    return home
+
+
+@pytest.fixture
+def laptop(dms, tmp_path, monkeypatch):
+    """A home that does not exist yet. Its requests to join reach the site in this process, without an agent."""
+
+    def receive_request(transport, path, body):
+        if not transport.endpoint:
+            raise Refusal("connection_refused", f"{transport.url} refuses the connection")
+        return invocation.receive(body)
+
+    monkeypatch.setattr(Transport, "post_bytes", receive_request)
+    monkeypatch.delenv("DMS_RELAY_URLS", raising=False)
+    return Home(tmp_path / "laptop" / ".dms")
+
+
+@pytest.fixture
+def link(dms, laptop, monkeypatch):
+    """A link of the site. After this, `dms` runs on the laptop."""
+    response = json.loads(dms("machines invite --pool --connect anywhere --yes --json"))
+    monkeypatch.setenv("DMS_HOME", str(laptop.root))
+    return response["Link"]
 
 
 @pytest.fixture
@@ -181,3 +220,54 @@ def test_site_is_offline_only_between_its_goodbye_and_the_next_contact(dms, endp
     record_peer_seen(peer)
     record_peer_failure(peer, PlainText("no answer"))
     assert read_state() == "Unreachable"
+
+
+def test_laptop_joins_after_it_is_told_what_the_lender_can_read(dms, laptop, link, type_at_terminal):
+    output = dms(f"machines join {link}", code=1)
+    assert "able to read" in output and "join LINK --yes --connect anywhere agrees" in output
+    assert not laptop.root.exists() and not Computer.objects.exists()
+
+    type_at_terminal("y\n2\n")
+    assert "third party" in " ".join(dms(f"machines join {link}").split())
+    (login,) = list_joined_sites(laptop)
+    assert (login.url, load_connection_settings(laptop).mode) == (f"dmsweb://{login.name}", "direct")
+    assert Computer.objects.count() == 1
+    assert {path.stat().st_mode & 0o077 for path in (laptop.root, *laptop.root.rglob("*"))} == {0}
+
+
+def test_second_join_of_a_site_replaces_its_login(dms, home, laptop, link):
+    dms(f"machines join {link} --yes --connect direct")
+    (first,) = list_joined_sites(laptop)
+    second_link = json.loads(dms(f"machines invite --pool --yes --json --home {home.root}"))["Link"]
+    dms(f"machines join {second_link} --yes")
+    (second,) = list_joined_sites(laptop)
+    assert replace(second, token=first.token) == first
+    assert Computer.objects.count() == 1
+
+
+def test_joined_site_in_dms_url_gets_neither_a_link_nor_the_consent(dms, laptop, link, monkeypatch):
+    with run_joined_site(laptop, "bob"):
+        monkeypatch.setenv("DMS_URL", "bob")
+        dms(f"machines join {link} --yes --connect direct")
+        assert "mode: off" in dms("machines connection off")
+    assert len(list_joined_sites(laptop)) == 2
+    assert (load_connection_settings(laptop).mode, load_endpoint_settings().mode) == ("off", "anywhere")
+
+
+def test_site_without_an_administrator_is_no_laptop(home):
+    home.path("secrets", "cli-token").unlink()
+    assert not home.has_site
+    home.path("db").mkdir()
+    home.path("db", "dms.sqlite3").touch()
+    assert home.has_site
+
+
+def test_site_of_another_user_is_no_laptop(home):
+    user = os.geteuid()
+    home.path("secrets").chmod(0)
+    os.seteuid(user or 65_534)  # root could read it
+    try:
+        assert home.has_site
+    finally:
+        os.seteuid(user)
+        home.path("secrets").chmod(0o700)
