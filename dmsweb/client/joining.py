@@ -46,39 +46,45 @@ def can_use_endpoint(link: InvitationLink) -> bool:
 
 def join_site_as_computer(home: Home, link: InvitationLink) -> JoinedAccount:
     """Use the link, and save the login. Raise Refusal if the site refuses or cannot be reached."""
-    *others, last = _list_possible_logins(home, link)
-    for login in others:
+    name, failures = choose_site_name(link, list_joined_sites(home)), []
+    uses_endpoint = can_use_endpoint(link) and load_connection_settings(home).is_enabled
+    for login in _list_possible_logins(link, name, uses_endpoint=uses_endpoint):
         try:
             return _join_at(home, link, login)
         except Refusal as refusal:
             if refusal.code not in (SITE_OFFLINE, "unreachable", "connection_refused", "timed_out"):
                 raise
-    return _join_at(home, link, last)
+            failures.append(refusal)
+    # The addresses of a site with an endpoint mostly work only in its own home, so their failures explain nothing.
+    if uses_endpoint or (failures and link.endpoint is None):
+        raise failures[0]
+    raise _build_no_route_refusal(link, name)
 
 
-def _list_possible_logins(home: Home, link: InvitationLink) -> list[SavedLogin]:
-    """Return the routes to the site, at least one. Its endpoint comes first, because that works from any network."""
-    name = choose_site_name(link, list_joined_sites(home))
+def _list_possible_logins(link: InvitationLink, name: str, *, uses_endpoint: bool) -> list[SavedLogin]:
+    """Return the routes to the site. Its endpoint comes first, because that works from any network."""
     login = SavedLogin("", NO_TOKEN, name=name, did=link.did)
     urls = [address for address in link.addresses if not is_multiaddr(address)]
     logins = [replace(login, url=url, pin=link.tls if url.startswith("https:") else "") for url in urls]
-    if can_use_endpoint(link) and load_connection_settings(home).is_enabled:
+    if uses_endpoint:
         return [replace(login, url=f"{AGENT_SCHEME}{name}", endpoint=str(link.endpoint)), *logins]
-    if logins:
-        return logins
+    return logins
+
+
+def _build_no_route_refusal(link: InvitationLink, name: str) -> Refusal:
     if can_use_endpoint(link):
-        raise Refusal(
+        return Refusal(
             "consent_needed",
-            f"{name} has no public address, and this computer does not connect through home routers yet",
+            f"{name} answers at no public address, and this computer does not connect through home routers yet",
             status=409,
             hint="add --connect anywhere",
         )
     if link.endpoint is None:
         hint = f"its owner can run `{DMS} machines connection anywhere`, and send you a new link"
-        raise Refusal(
+        return Refusal(
             "unreachable", f"{name} has no address that a computer without a site can use", hint=hint
         )
-    raise Refusal(
+    return Refusal(
         "unreachable",
         f"{name} can only be reached through home routers, and iroh has no build for this computer "
         f"({platform.system()} on {platform.machine()})",
@@ -96,12 +102,19 @@ def choose_site_name(link: InvitationLink, joined: list[SavedLogin]) -> str:
     return next(name for name in names if name not in taken)
 
 
+def _find_user_name() -> str:
+    try:
+        return getpass.getuser()
+    except OSError:  # a container's user may have no name
+        return ""
+
+
 def _join_at(home: Home, link: InvitationLink, login: SavedLogin) -> JoinedAccount:
     key = PrivateKey(KeyType.Ed25519, ensure_computer_seed(home))
     payload = {
         "Key": key.public.raw.hex(),
         "Proof": key.sign(build_computer_proof_bytes(link.did, link.holder)).hex(),
-        "Name": getpass.getuser(),
+        "Name": _find_user_name(),
         "Computer": platform.node()[:60] or "a computer",
     }
     client = Transport(login.url, login.token, False, home, login.pin, login.endpoint)

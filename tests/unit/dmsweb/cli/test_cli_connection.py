@@ -15,13 +15,14 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.statements import PlainText
 from deployments.remote.services.goodbye import record_goodbye
 from dmsweb.cli.machines.connection import list_consent_options
-from dmsweb.client.agent.settings import load_connection_settings
+from dmsweb.client.agent.settings import load_connection_settings, save_connection_settings
 from dmsweb.client.saved_login import list_joined_sites
 from dmsweb.client.transport import Transport
 from dmsweb.home import Home
 from node.actors import invocation
 from node.models import Computer, Invitation, Onboarding
 from node.peers.rules.consent import QUESTION, SET_CONNECTION
+from node.peers.rules.endpoint import ConnectionMode, EndpointSettings
 from node.peers.rules.invitations import InvitationLink
 from node.peers.services.endpoint import load_endpoint_settings
 from node.peers.services.peers import record_peer_failure, record_peer_seen
@@ -271,3 +272,31 @@ def test_site_of_another_user_is_no_laptop(home):
     finally:
         os.seteuid(user)
         home.path("secrets").chmod(0o700)
+
+
+@pytest.mark.parametrize(
+    ("mode", "has_iroh", "reason"),
+    [("", True, "--connect anywhere"), ("direct", False, "iroh has no build"), ("direct", True, "is off")],
+)
+def test_failed_join_does_not_blame_an_address_of_the_lenders_home(
+    laptop, link, monkeypatch, mode, has_iroh, reason
+):
+    def refuse(transport, path, body):
+        raise (
+            Refusal("site_offline", "it is off") if transport.endpoint else Refusal("unreachable", "no route")
+        )
+
+    monkeypatch.setattr(Transport, "post_bytes", refuse)
+    monkeypatch.setattr(joining, "find_spec", lambda name: has_iroh or None)
+    monkeypatch.setattr(joining, "CONNECT_TIMEOUT_S", 0)
+    save_connection_settings(laptop, EndpointSettings(ConnectionMode(mode)))
+    with pytest.raises(Refusal) as raised:
+        joining.join_site_as_computer(
+            laptop, replace(InvitationLink.parse(link), addresses=("http://127.0.0.1:1",))
+        )
+    assert reason in raised.value.detail_with_hint
+
+
+def test_user_without_a_name_can_join(dms, link, monkeypatch):
+    monkeypatch.setattr(joining.getpass, "getuser", Mock(side_effect=OSError))
+    assert "joined" in dms(f"machines join {link} --yes --connect direct")
