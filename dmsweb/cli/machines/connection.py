@@ -15,7 +15,11 @@ from dmsweb.client.saved_login import list_joined_sites
 from dmsweb.client.session import suppress_missing_or_forbidden
 from node.peers.rules import consent
 lazy from dmsweb.client.agent.control import stop_agent
-lazy from dmsweb.client.agent.settings import load_connection_settings, save_connection_settings
+lazy from dmsweb.client.agent.settings import (
+    load_connection_settings,
+    load_stored_settings,
+    save_connection_settings,
+)
 lazy from node.peers.rules.endpoint import ConnectionMode, EndpointSettings, parse_relay_urls
 
 TEXT_WIDTH = 100
@@ -68,7 +72,7 @@ def _configure_computer(session: Session, mode: str | None, relays: str | None) 
 
 
 def _store_computer_settings(session: Session, mode: str | None, relays: str | None = None) -> None:
-    present = load_connection_settings(session.home)
+    present = load_stored_settings(session.home)
     wanted = EndpointSettings(
         present.mode if mode is None else ConnectionMode(mode),
         present.relay_urls if relays is None else parse_relay_urls(relays),

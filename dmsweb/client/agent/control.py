@@ -92,6 +92,22 @@ def _send_request(home: Home, request: AgentRequest) -> socket.socket:
     """Send a request to the agent, and start it first if none runs."""
     if agent := _try_request(home, request):
         return agent
+    log = home.path(FOLDER, LOG_FILE)
+    try:
+        if agent := _start_agent_and_send(home, request):
+            return agent
+        reason = log.read_text(encoding="utf-8", errors="replace").strip().rpartition("\n")[2]
+    except OSError as error:  # the caller would take it for a broken connection, and try again
+        reason = str(error)
+    raise Refusal(
+        "agent_failed",
+        f"this computer cannot connect to other homes: {reason or 'its agent does not start'}",
+        status=500,
+        hint=f"`{DMS} machines connection` shows its settings, and {log} has the details",
+    )
+
+
+def _start_agent_and_send(home: Home, request: AgentRequest) -> socket.socket | None:
     deadline = time.monotonic() + START_TIMEOUT_S
     process = _start_agent(home)
     while time.monotonic() < deadline and not process.returncode:
@@ -101,14 +117,7 @@ def _send_request(home: Home, request: AgentRequest) -> socket.socket:
         if process.returncode == 0:
             process = _start_agent(home)
         time.sleep(POLL_S)
-    log = home.path(FOLDER, LOG_FILE)
-    last_line = log.read_text(encoding="utf-8", errors="replace").strip().rpartition("\n")[2]
-    raise Refusal(
-        "agent_failed",
-        f"this computer cannot connect to other homes: {last_line or 'its agent does not start'}",
-        status=500,
-        hint=f"`{DMS} machines connection` shows its settings, and {log} has the details",
-    )
+    return None
 
 
 def _try_request(home: Home, request: AgentRequest) -> socket.socket | None:

@@ -34,7 +34,7 @@ from dmsweb.client.agent.route import SiteRoute
 from dmsweb.client.agent.settings import ensure_agent_folder, ensure_computer_seed, load_connection_settings
 from dmsweb.client.saved_login import list_joined_sites
 from dmsweb.home import Home
-from node.peers.rules.endpoint import EndpointAddress
+from node.peers.rules.endpoint import EndpointAddress, EndpointSettings
 lazy from workers.iroh.binding import Endpoint
 
 logger = logging.getLogger(__name__)
@@ -43,10 +43,10 @@ LOCK_WAIT_S: Final = 0.5
 
 
 class Agent:
-    """Serves this user's commands, over one endpoint for all sites."""
+    """Serves this user's commands, over one endpoint for all sites. That was bound with `settings`."""
 
-    def __init__(self, home: Home, endpoint: Endpoint) -> None:
-        self._home, self._endpoint = home, endpoint
+    def __init__(self, home: Home, endpoint: Endpoint, settings: EndpointSettings) -> None:
+        self._home, self._endpoint, self._settings = home, endpoint, settings
         self._secret = secrets.token_hex(32)
         self._routes: dict[tuple[str, str], SiteRoute] = {}
         self._dashboard = DashboardServer(self._connect_dashboard)
@@ -56,7 +56,7 @@ class Agent:
         self._stop = asyncio.Event()
 
     async def serve(self) -> None:
-        """Serve until the agent has been idle, or is asked to stop."""
+        """Serve until the agent has been idle, is asked to stop, or has outdated settings."""
         address_file = ensure_agent_folder(self._home) / ADDRESS_FILE
         with socket.create_server((LOOPBACK, 0)) as listener:
             listener.setblocking(False)
@@ -72,7 +72,8 @@ class Agent:
                 await self._dashboard.close()
 
     async def _wait_until_idle(self) -> None:
-        while not self._stop.is_set():
+        # A command that changes the settings cannot stop an agent that is just starting.
+        while not self._stop.is_set() and load_connection_settings(self._home) == self._settings:
             if self._tasks or self._dashboard.is_in_use:
                 self._used_at = time.time()
             elif time.time() > self._used_at + NUMBERS.agent_idle_s:
@@ -173,7 +174,7 @@ async def run_agent(home: Home) -> None:
         raise Refusal("consent_needed", "connections through home routers are off")
     endpoint = await Endpoint.bind(settings, secret_key=ensure_computer_seed(home), port=0)
     try:
-        await Agent(home, endpoint).serve()
+        await Agent(home, endpoint, settings).serve()
     finally:
         with suppress(TimeoutError):
             await asyncio.wait_for(endpoint.close(), CLOSE_S)

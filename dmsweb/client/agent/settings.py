@@ -3,7 +3,7 @@
 import json
 import os
 import secrets
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -30,18 +30,25 @@ def ensure_computer_seed(home: Home) -> bytes:
     return bytes.fromhex(path.read_text(encoding="ascii"))
 
 
-def load_connection_settings(home: Home) -> EndpointSettings:
-    """Return the person's consent and relays. As for a site, DMS_RELAY_URLS wins over the stored relays."""
+def load_stored_settings(home: Home) -> EndpointSettings:
+    """Return the consent and the relays that the person has stored."""
     try:
         stored = json.loads(home.path(FOLDER, SETTINGS_FILE).read_bytes())
     except FileNotFoundError:
-        stored = asdict(EndpointSettings())
-    relay_urls = parse_relay_urls(os.environ.get("DMS_RELAY_URLS") or " ".join(stored["relay_urls"]))
-    return EndpointSettings(ConnectionMode(stored["mode"]), relay_urls)
+        return EndpointSettings()
+    return EndpointSettings(ConnectionMode(stored["mode"]), tuple(stored["relay_urls"]))
+
+
+def load_connection_settings(home: Home) -> EndpointSettings:
+    """Return the settings in force. As for a site, DMS_RELAY_URLS wins over the stored relays."""
+    stored = load_stored_settings(home)
+    return replace(
+        stored, relay_urls=parse_relay_urls(os.environ.get("DMS_RELAY_URLS", "")) or stored.relay_urls
+    )
 
 
 def save_connection_settings(home: Home, settings: EndpointSettings) -> None:
-    """Store the settings. They apply from the next start of the agent."""
+    """Store the settings. An agent that has others ends."""
     path = ensure_agent_folder(home) / SETTINGS_FILE
     write_atomically(path, json.dumps(asdict(settings)), mode=PRIVATE, is_durable=True)
 

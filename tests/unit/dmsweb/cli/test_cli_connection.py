@@ -300,3 +300,12 @@ def test_failed_join_does_not_blame_an_address_of_the_lenders_home(
 def test_user_without_a_name_can_join(dms, link, monkeypatch):
     monkeypatch.setattr(joining.getpass, "getuser", Mock(side_effect=OSError))
     assert "joined" in dms(f"machines join {link} --yes --connect direct")
+
+
+def test_laptop_stores_its_relays_but_not_those_of_the_environment(dms, laptop, link, monkeypatch):
+    dms(f"machines join {link} --yes --connect direct")
+    dms("machines connection --relays https://a.example.org")
+    monkeypatch.setenv("DMS_RELAY_URLS", "https://c.example.org")
+    assert "own relays (https://c.example.org)" in dms("machines connection anywhere")
+    monkeypatch.delenv("DMS_RELAY_URLS")
+    assert load_connection_settings(laptop) == EndpointSettings("anywhere", ("https://a.example.org",))

@@ -16,7 +16,7 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.client.agent import control, route
 from dmsweb.client.agent.diagnosis import check_joined_site
 from dmsweb.client.agent.server import Agent
-from dmsweb.client.agent.settings import save_connection_settings
+from dmsweb.client.agent.settings import load_connection_settings, save_connection_settings
 from dmsweb.client.joining import choose_site_name
 from dmsweb.client.retry import SITE_OFFLINE, retry_while_unreachable
 from dmsweb.client.saved_login import SavedLogin
@@ -109,7 +109,7 @@ def pc(home, monkeypatch):
     pc = Pc()
 
     async def serve():
-        await Agent(home, pc).serve()
+        await Agent(home, pc, load_connection_settings(home)).serve()
 
     (thread := threading.Thread(target=asyncio.run, args=(serve(),), daemon=True)).start()
     wait_for(home.path(control.FOLDER, control.ADDRESS_FILE).exists)
@@ -205,6 +205,20 @@ def test_program_that_has_taken_the_port_of_an_ended_agent_gets_only_a_challenge
         control.stop_agent(home)
         thread.join()
     assert list(map(len, received)) == [control.CHALLENGE_BYTES, 0]
+
+
+def test_agent_that_has_missed_the_withdrawal_of_consent_ends(home):
+    settings = load_connection_settings(home)
+    save_connection_settings(home, EndpointSettings(ConnectionMode.OFF))
+    asyncio.run(asyncio.wait_for(Agent(home, Pc(), settings).serve(), 10))
+    assert not home.path(control.FOLDER, control.ADDRESS_FILE).exists()
+
+
+def test_agent_whose_log_cannot_be_written_is_no_lost_connection(home, client):
+    home.path(control.FOLDER, control.LOG_FILE).mkdir()
+    with pytest.raises(Refusal, match=control.LOG_FILE) as raised:
+        client.get("/me/")
+    assert raised.value.code == "agent_failed"
 
 
 def test_agent_does_not_start_without_consent(home):
