@@ -268,6 +268,7 @@ def _describe_unfinished_job(site: SavedLogin, identity: RunIdentity, inputs: Ta
         command_key=identity.key,
         site_url=site.url,
         site_name=site.name,
+        site_did=site.did,
         result_paths=[mapping.path for mapping in inputs.mappings],
         submitted_at=time.time(),
     )

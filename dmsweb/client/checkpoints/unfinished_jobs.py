@@ -32,6 +32,8 @@ class UnfinishedJob:
     command_key: str
     site_url: str
     site_name: str
+    # A site that is joined later can get the name and the address of one that this computer has left.
+    site_did: str = ""
     # The paths in the job that `run` brings back.
     result_paths: Sequence[str]
     submitted_at: float

@@ -102,9 +102,9 @@ def _describe_obstacle(session: SiteSession, job: UnfinishedJob, chosen_site: Sa
     home = session.home
     if is_replaced(home, job.id):
         return "a run that was interrupted has given it up"
-    if job.site_url == chosen_site.url:
+    if (job.site_url, job.site_did) == (chosen_site.url, chosen_site.did):
         return ""
-    if (login := find_login(home, job.site_url)) is None:
+    if (login := find_login(home, job.site_url)) is None or login.did != job.site_did:
         return "this computer has left that site"
     if known := session.offline_sites.get(login.name):
         return known.detail

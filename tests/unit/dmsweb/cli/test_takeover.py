@@ -11,6 +11,7 @@ import pytest
 from dmsweb.client import Client, Refusal
 from dmsweb.client.checkpoints.unfinished_jobs import find_unfinished_job
 from dmsweb.client.history.replaced_jobs import is_replaced, record_replacement
+from dmsweb.client.saved_login import SavedLogin
 from dmsweb.home import Home
 from tests.support.joined_site import LAST_SEEN, JoinedSite
 from tests.support.require import ROOT
@@ -155,6 +156,16 @@ def test_run_that_was_killed_before_its_submission_leaves_the_copy_for_the_next(
     assert rerun(laptop, "--url", laptop.bob.url, "--yes")[0] == 0
     assert laptop.bob.requests["new"]["Checkpoints"] == {"main": digest}
     assert laptop.bob.calls.count("shutdown") == 1
+
+
+def test_reinstalled_site_with_the_same_name_gets_the_copy(laptop):
+    bob, digest = laptop.bob, wait_for_copy(laptop)
+    laptop.attached.kill()
+    bob.requests.clear()
+    bob.job_id = "1" * 64
+    SavedLogin(bob.url, "token", name="bob", did="did:key:reinstalled").save(laptop.home)
+    assert rerun(laptop, "--url", "bob", "--yes")[0] == 0
+    assert bob.requests["new"]["Checkpoints"] == {"main": digest}
 
 
 def test_script_is_offered_the_results_that_have_come_back(laptop):
