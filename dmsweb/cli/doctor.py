@@ -7,8 +7,9 @@ import click
 
 from capabilities.rules.product import CLIENT_ONLY, DMS
 from dmsweb.cli.common.output import EXIT_FAILED, Output
-from dmsweb.cli.common.session import Session, cli_command
-from dmsweb.client.saved_login import SavedLogin, list_default_sites, list_joined_sites
+from dmsweb.cli.common.session import Session, cli_command, use_saved_login
+from dmsweb.client.errors import NO_SITE_HINT
+from dmsweb.client.saved_login import SavedLogin, list_joined_sites
 from dmsweb.launch.check_result import CheckResult
 lazy from dmsweb.cli.launch.doctor import check_site_machine
 lazy from dmsweb.client.agent.diagnosis import check_joined_site
@@ -18,7 +19,7 @@ NOT_JOINED = CheckResult(
     False,
     "this computer has joined no site",
     "it cannot run work",
-    f"run {DMS} machines join LINK with a friend's link, or {DMS} login URL",
+    NO_SITE_HINT,
     needed=True,
 )
 
@@ -45,7 +46,12 @@ def doctor(session: Session, compute: bool) -> None:
 
 
 def _check_laptop(session: Session) -> list[CheckResult]:
-    logins: list[SavedLogin] = [*list_default_sites(session.home), *list_joined_sites(session.home)]
+    is_site_named = bool(session.url)
+    use_saved_login(session)
+    if is_site_named:
+        logins = list(session.sites) or [SavedLogin(session.url, session.token)]
+    else:
+        logins = [*session.sites, *list_joined_sites(session.home)]
     with ThreadPoolExecutor() as pool:
         steps = pool.map(partial(check_joined_site, session.home), dict.fromkeys(logins))
     # All sites share the first steps.

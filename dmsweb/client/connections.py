@@ -19,6 +19,7 @@ lazy import certifi
 from capabilities.rules.certificate_pins import PIN_MARK, PinMismatchError, PinnedContext
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from dmsweb.client.errors import suggest_site_check
 
 Params = Mapping[str, Any]
 CHUNK_BYTES = 1 << 16
@@ -154,7 +155,7 @@ def translate_certificate_error(error: ssl.SSLCertVerificationError, url: str) -
 
 def build_timeout_refusal(url: str) -> Refusal:
     """Return the refusal for a site that has not answered in time."""
-    return Refusal("timed_out", f"{url} did not answer in time", hint=f"{DMS} site status shows its state")
+    return Refusal("timed_out", f"{url} did not answer in time", hint=suggest_site_check())
 
 
 def build_proxy_refusal(proxy: Proxy, url: str, cause: object) -> Refusal:

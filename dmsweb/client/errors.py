@@ -5,11 +5,14 @@ from contextlib import contextmanager
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any
 
+from capabilities.rules.product import CLIENT_ONLY, DMS
 from capabilities.rules.refusal import Refusal
 
 if TYPE_CHECKING:
     from dmsweb.client.job import Job
     from dmsweb.client.job_array import JobArray
+
+NO_SITE_HINT = f"run {DMS} machines join LINK with a friend's link, or {DMS} login URL"
 
 
 class SiteRefusal(Refusal):
@@ -72,3 +75,10 @@ def add_hints_to_refusals() -> Iterator[None]:
         if refusal.hint:
             refusal.add_note(f"hint: {refusal.hint}")
         raise
+
+
+def suggest_site_check() -> str:
+    """Return the hint for a site that does not respond. The client package has no `site status`."""
+    return (
+        f"{DMS} doctor checks the connection" if CLIENT_ONLY else f"{DMS} site status shows the site's state"
+    )

@@ -39,10 +39,10 @@ from dmsweb.client.connections import (
     read_whole_body,
     translate_http_error,
 )
-from dmsweb.client.errors import SiteRefusal
+from dmsweb.client.errors import NO_SITE_HINT, SiteRefusal
 from dmsweb.client.history.replaced_jobs import stop_replaced_jobs
 from dmsweb.client.retry import GATEWAY_STATUSES, is_response_lost, repeat_keyed_request, retry_lost_response
-from dmsweb.client.saved_login import AGENT_SCHEME, find_login
+from dmsweb.client.saved_login import AGENT_SCHEME, find_login, list_joined_sites
 from dmsweb.client.time_limit import send_within_limit
 from dmsweb.home import Home
 from dmsweb.launch.processes.members import list_site_urls
@@ -54,6 +54,7 @@ CONNECT_TIMEOUT_S = 5.0
 READ_TIMEOUT_S = 60.0
 NO_TOKEN = "none"  # noqa: S105
 TOKEN_HINT = f"{DMS} people token NAME creates one; run it on that site's machine"
+REJOIN_HINT = f"ask for a new link, and run {DMS} machines join LINK"
 
 
 @dataclass(slots=True)
@@ -421,6 +422,10 @@ class Transport:
     def _translate_error_response(self, response: BaseHTTPResponse) -> Refusal:
         refusal = _parse_refusal(response)
         refusal.precedes_contact = self._honours_keys is None
+        if response.status == HTTPStatus.UNAUTHORIZED and any(
+            site.url == self.url for site in list_joined_sites(self.home)
+        ):
+            refusal.hint = refusal.document["hint"] = REJOIN_HINT
         if SUPPORT_HEADER in response.headers or refusal.code != "refused" or not (proxy := self.proxy):
             return refusal
         answer = f"{response.status} {response.reason}"
@@ -470,12 +475,11 @@ def _validate_url_and_token(url: str, token: str) -> None:
 def build_site_down_refusal(home: Home) -> Refusal:
     """Return the refusal for a verb that needs a running site."""
     if CLIENT_ONLY:
-        hint = f"run {DMS} machines join LINK with a friend's link, or {DMS} login URL"
-        return Refusal("site_down", "you are not logged in to a site", hint=hint, status=503)
+        return Refusal("site_down", "you are not logged in to a site", hint=NO_SITE_HINT, status=503)
     return Refusal(
         "site_down",
         f"no site runs in {home.root}",
-        hint=f"start it with {DMS} up, or use a site on another machine: {DMS} login URL",
+        hint=f"start it with {DMS} up; to use another site, {NO_SITE_HINT}",
         status=503,
     )
 

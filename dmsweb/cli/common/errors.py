@@ -5,11 +5,12 @@ from contextlib import suppress
 
 from capabilities.rules.database_faults import find_database_refusal
 from capabilities.rules.full_disk import find_disk_full_refusal
-from capabilities.rules.product import CLIENT_ONLY, DMS
+from capabilities.rules.product import CLIENT_ONLY
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import RELEASE
 from dmsweb.cli.common.server_only import build_no_server_refusal
 from dmsweb.cli.common.session import Session
+from dmsweb.client.errors import suggest_site_check
 from dmsweb.client.session import find_joined_site
 from dmsweb.client.site_release import UPGRADE_HINT, fetch_older_release
 
@@ -41,9 +42,7 @@ def translate_unexpected_error(error: Exception, session: Session) -> Refusal:
             )
         return Refusal("machine_error", text, hint="check that it exists and that you have access")
     if isinstance(error, TimeoutError):
-        return Refusal(
-            "timed_out", str(error) or "the command took too long", hint=f"{DMS} site status shows what runs"
-        )
+        return Refusal("timed_out", str(error) or "the command took too long", hint=suggest_site_check())
     return _find_response_refusal(error, session) or Refusal(
         "internal_error",
         f"the command failed unexpectedly ({type(error).__name__}: {error})",

@@ -17,7 +17,7 @@ def require_server() -> None:
 
 def build_no_server_refusal() -> Refusal:
     """Return the refusal that says what a site needs."""
-    login_hint = f"{DMS} login URL lets this machine use a site on another one"
+    login_hint = f"{DMS} machines join LINK or {DMS} login URL lets this machine use a site on another one"
     if sys.platform != "linux":
         return Refusal("needs_linux", "a site needs Linux", hint=login_hint)
     return Refusal(

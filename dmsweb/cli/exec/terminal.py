@@ -21,12 +21,11 @@ from typing import Any
 from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidURI
 
-from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.common.terminal_filter import TerminalFilter
 from dmsweb.cli.exec.window import get_window_size
-from dmsweb.client.errors import SiteRefusal
+from dmsweb.client.errors import SiteRefusal, suggest_site_check
 from dmsweb.client.sockets import FIRST_WINDOW_BYTES, build_websocket_arguments, build_websocket_refusal
 from dmsweb.client.transport import Transport
 
@@ -110,7 +109,7 @@ class ExecClient:
         raise Refusal(
             "connection_lost",
             "the connection was lost before the command ended",
-            hint=f"{DMS} site status shows whether the site runs",
+            hint=suggest_site_check(),
         )
 
     def _handle_control_message(self, document: dict[str, Any]) -> None:

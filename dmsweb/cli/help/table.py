@@ -146,7 +146,7 @@ NOUNS: Final = {
         "Set, list or delete secrets and logins at registries.", "registry", own="secrets:secret"
     ),
     "machines": Noun(
-        "List the machines of the pool. Offer one, or pool with another site.",
+        "List the machines of the pool. Offer one, or join a friend's site.",
         "invite join connection peers onboard offboard drain capability preferences allow firewall resources hardware "
         "benchmark image worker hosts hand-over",
         listing="machines.pool:machines",
@@ -188,7 +188,7 @@ FEATURED_COMMANDS: Final = {
         "compose": "Use the commands of Docker Compose: up, down, ps, ...",
     },
     "Get machines": {
-        "machines": "List your own and lent machines; pool with another site.",
+        "machines": "List machines; dms machines join LINK adds a friend's.",
         "up": "Start a site on this machine; dms demo also runs an example.",
         "login": "Use a site on another machine.",
         "doctor": "Check this machine, and show how to fix its problems.",

@@ -7,7 +7,7 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.client.agent.control import request_route_status
 from dmsweb.client.agent.settings import find_last_seen, load_connection_settings
 from dmsweb.client.saved_login import SavedLogin
-from dmsweb.client.transport import Transport
+from dmsweb.client.transport import REJOIN_HINT, Transport
 from dmsweb.home import Home
 from dmsweb.launch.check_result import CheckResult
 from node.pages.rules.formats import describe_connection
@@ -32,7 +32,7 @@ def _iter_steps(home: Home, login: SavedLogin) -> Iterator[CheckResult]:
         account = Transport.connect(home, login.url, login.token).get("/me/")
     except Refusal as refusal:
         is_refused = refusal.status in (401, 403, 404)
-        hint = f"ask for a new link, and run {DMS} machines join LINK" if is_refused else refusal.hint
+        hint = REJOIN_HINT if is_refused and login.name else refusal.hint
         yield _fail("account" if is_refused else "site", site, refusal.detail, hint)
     else:
         yield CheckResult("account", True, f"{site} knows you as {account['name']}")

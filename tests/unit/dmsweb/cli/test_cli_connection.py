@@ -14,8 +14,11 @@ from capabilities.models import AuditEntry
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.statements import PlainText
 from deployments.remote.services.goodbye import record_goodbye
+from dmsweb.cli import doctor
 from dmsweb.cli.machines.connection import list_consent_options
+from dmsweb.client import errors, joining
 from dmsweb.client.agent.settings import load_connection_settings, save_connection_settings
+from dmsweb.client.connections import build_timeout_refusal
 from dmsweb.client.saved_login import list_joined_sites
 from dmsweb.client.transport import Transport
 from dmsweb.home import Home
@@ -30,6 +33,8 @@ from tests.support.endpoint_status import OWN_ADDRESS, build_link_of_home_site
 from tests.support.friend_sites import run_joined_site
 
 pytestmark = [pytest.mark.ci, pytest.mark.usefixtures("endpoint")]
+# The site handles a link in another thread.
+redeems_link = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
 
 
 @pytest.fixture(autouse=True)
@@ -48,7 +53,7 @@ def laptop(dms, tmp_path, monkeypatch):
     def receive_request(transport, path, body):
         if not transport.endpoint:
             raise Refusal("connection_refused", f"{transport.url} refuses the connection")
-        return invocation.receive(body)
+        return invocation.receive(body).to_json()
 
     monkeypatch.setattr(Transport, "post_bytes", receive_request)
     monkeypatch.delenv("DMS_RELAY_URLS", raising=False)
@@ -223,6 +228,7 @@ def test_site_is_offline_only_between_its_goodbye_and_the_next_contact(dms, endp
     assert read_state() == "Unreachable"
 
 
+@redeems_link
 def test_laptop_joins_after_it_is_told_what_the_lender_can_read(dms, laptop, link, type_at_terminal):
     output = dms(f"machines join {link}", code=1)
     assert "able to read" in output and "join LINK --yes --connect anywhere agrees" in output
@@ -236,6 +242,7 @@ def test_laptop_joins_after_it_is_told_what_the_lender_can_read(dms, laptop, lin
     assert {path.stat().st_mode & 0o077 for path in (laptop.root, *laptop.root.rglob("*"))} == {0}
 
 
+@redeems_link
 def test_second_join_of_a_site_replaces_its_login(dms, home, laptop, link):
     dms(f"machines join {link} --yes --connect direct")
     (first,) = list_joined_sites(laptop)
@@ -246,6 +253,7 @@ def test_second_join_of_a_site_replaces_its_login(dms, home, laptop, link):
     assert Computer.objects.count() == 1
 
 
+@redeems_link
 def test_joined_site_in_dms_url_gets_neither_a_link_nor_the_consent(dms, laptop, link, monkeypatch):
     with run_joined_site(laptop, "bob"):
         monkeypatch.setenv("DMS_URL", "bob")
@@ -297,11 +305,13 @@ def test_failed_join_does_not_blame_an_address_of_the_lenders_home(
     assert reason in raised.value.detail_with_hint
 
 
+@redeems_link
 def test_user_without_a_name_can_join(dms, link, monkeypatch):
     monkeypatch.setattr(joining.getpass, "getuser", Mock(side_effect=OSError))
     assert "joined" in dms(f"machines join {link} --yes --connect direct")
 
 
+@redeems_link
 def test_laptop_stores_its_relays_but_not_those_of_the_environment(dms, laptop, link, monkeypatch):
     dms(f"machines join {link} --yes --connect direct")
     dms("machines connection --relays https://a.example.org")
@@ -309,3 +319,24 @@ def test_laptop_stores_its_relays_but_not_those_of_the_environment(dms, laptop, 
     assert "own relays (https://c.example.org)" in dms("machines connection anywhere")
     monkeypatch.delenv("DMS_RELAY_URLS")
     assert load_connection_settings(laptop) == EndpointSettings("anywhere", ("https://a.example.org",))
+
+
+def test_doctor_checks_all_sites_of_a_laptop_or_the_named_one(dms, laptop, link, monkeypatch):
+    monkeypatch.setattr(doctor, "CLIENT_ONLY", True)
+    assert "machines join LINK" in dms("doctor", code=1)
+    with run_joined_site(laptop, "bob") as bob, run_joined_site(laptop, "eve") as eve:
+        bob.respond, eve.is_off = lambda path, fields: (200, {"name": "lena"}), True
+        output = dms("doctor", code=1)
+        assert "bob knows you as lena" in output and "eve does not answer" in output
+        assert "eve" not in dms("doctor --url bob")
+        bob.login.delete(laptop)
+        assert "knows you as lena" in dms(f"doctor --url {bob.login.url} --token {bob.login.token}")
+
+
+def test_hints_name_commands_that_a_laptop_has(laptop, monkeypatch):
+    with run_joined_site(laptop, "bob") as bob, pytest.raises(Refusal) as raised:
+        bob.respond = lambda path, fields: (401, {})
+        Transport.connect(laptop, bob.login.url, bob.login.token).get("/me/")
+    assert "machines join LINK" in raised.value.to_problem()["hint"]
+    monkeypatch.setattr(errors, "CLIENT_ONLY", True)
+    assert "doctor" in build_timeout_refusal("bob").hint

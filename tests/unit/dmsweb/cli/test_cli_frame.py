@@ -182,7 +182,8 @@ def test_stopped_site_gives_one_error_line_and_a_hint(capsys, tmp_path):
     assert run(["behaviors", "--home", str(tmp_path)]) == 1
     assert capsys.readouterr().err == (
         f"dms: no site runs in {tmp_path}\n"
-        "  hint: start it with ./dms up, or use a site on another machine: ./dms login URL\n"
+        "  hint: start it with ./dms up; to use another site, "
+        "run ./dms machines join LINK with a friend's link, or ./dms login URL\n"
     )
 
 

@@ -39,6 +39,12 @@ def test_the_first_screen_has_at_most_thirty_lines_of_eighty_columns(capsys):
     assert max(map(len, lines)) <= 80
 
 
+@pytest.mark.parametrize("words", [[], ["machines"]])
+def test_help_leads_a_laptop_to_join(capsys, words):
+    assert run([*words, "-h"]) == 0
+    assert "dms machines join LINK" in capsys.readouterr().out
+
+
 def test_each_sidebar_entry_has_a_command():
     words = {page.title.lower() for pages in SECTIONS.values() for page in pages}
     assert words - {"home", "settings", "admin panel"} <= {*NOUNS, *VERBS}
