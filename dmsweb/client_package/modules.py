@@ -38,6 +38,8 @@ DEPENDENCIES: Final = {
     "yaml": "pyyaml",
 }
 AVAILABLE_LIBRARIES: Final = frozenset({*DEPENDENCIES, *sys.stdlib_module_names})
+# It loads without the server's libraries, so that it can report a broken one. Only a site's machine runs it.
+SITE_DOCTOR_MODULE: Final = "dmsweb.cli.launch.doctor"
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,7 +116,7 @@ def list_entry_modules() -> list[str]:
 def list_client_modules() -> list[str]:
     """Return the entry modules with all that they import, except what only the server can load."""
     queue = list_entry_modules()
-    seen = set(queue)
+    seen = {*queue, SITE_DOCTOR_MODULE}
     for module in queue:
         unseen = read_imports(module).anywhere - seen
         seen |= unseen

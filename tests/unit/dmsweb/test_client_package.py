@@ -22,8 +22,9 @@ from node.peers.services.peers import read_own_tls_fingerprint
 from tests.support.require import ROOT
 
 pytestmark = pytest.mark.ci
-# These import the server only for annotations, or in functions that open the database of a site on this machine.
+# These import the server only for annotations, or in functions that only a site's machine runs.
 MAY_IMPORT_SERVER_LAZILY = {
+    "deployments.metrics.rules.summary",
     "deployments.worker_interfaces",
     "dmsweb.cli.accounts.user",
     "dmsweb.cli.common.impact",
@@ -88,7 +89,8 @@ def test_client_modules_import_only_client_dependencies_even_lazily():
 
 def test_every_module_loads_on_simulated_macos_beside_modules_of_the_project(site_packages, tmp_path):
     (tmp_path / "workers.py").write_text("OWNER = 'the project'")
-    code = f"import sitecustomize{IMPORT_EVERYTHING}{RUN_COMMAND}"
+    # iroh chooses the file of its native library by the platform, so it loads before that changes.
+    code = f"import iroh, sitecustomize{IMPORT_EVERYTHING}{RUN_COMMAND}"
     result = run_python(site_packages, tmp_path, code, "help", "--all")
     assert result.returncode == 0, result.stderr
     assert "数据" in result.stdout
