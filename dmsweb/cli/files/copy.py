@@ -5,6 +5,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import asdict
+from http import HTTPStatus
 from pathlib import Path
 from typing import IO, cast
 
@@ -131,7 +132,16 @@ def _parse_remote_path(text: str) -> RemotePath | None:
 def _download(session: Session, deployment: str, path: str, target: str) -> int:
     if target == STREAM and sys.stdout.isatty():
         raise Refusal("invalid_request", "an archive does not belong on a terminal", hint="add `| tar t`")
-    operation = RemoteFileOperation.for_allocation(session, deployment, "pack", path)
+    try:
+        operation = RemoteFileOperation.for_allocation(session, deployment, "pack", path)
+    except Refusal as refusal:
+        # A former guest may still read results, but no longer enter a container.
+        if refusal.status == HTTPStatus.FORBIDDEN and target != STREAM:
+            with suppress_missing_or_forbidden():
+                job = _find_job_instance(session, deployment)
+                if job and (code := _download_stored(session, job, path, target)) is not None:
+                    return code
+        raise
     job = None if target == STREAM else _fetch_job(session, operation.allocation_id)
     if job and (code := _download_stored(session, job, path, target)) is not None:
         return code
@@ -193,14 +203,19 @@ def _receive_archive(
     return totals, left_out
 
 
-def _download_attempt(session: Session, name: str, path: str, target: str, attempt: int) -> int:
+def _find_job_instance(session: Session, name: str) -> answers.Allocation | None:
+    """Return the instance that DEPLOYMENT[/SERVICE] means. Without a service, it is the only one that has results."""
     key, _, service = name.partition("/")
     deployment = session.deployment(key)
     specs = deployment["ensemble"]["V1"]["allocations"]
     with_results = [name for name, spec in specs.items() if spec.get("results") or spec.get("keep_changes")]
     service = service or (with_results[0] if len(with_results) == 1 else "")
-    if (job := choose_instance(fetch_instances(session, deployment["id"]), service)) is None:
-        raise Refusal("no_results", f"{key} has never run", status=409)
+    return choose_instance(fetch_instances(session, deployment["id"]), service)
+
+
+def _download_attempt(session: Session, name: str, path: str, target: str, attempt: int) -> int:
+    if (job := _find_job_instance(session, name)) is None:
+        raise Refusal("no_results", f"{name.partition('/')[0]} has never run", status=409)
     query = {"path": normalize_from_root(path), "attempt": str(attempt), "uploaded": "true"}
     with closing(RemoteManifest.fetch(session, job["id"], query)) as manifest:
         record = fetch_results_record(session, job["id"], attempt)
