@@ -32,6 +32,8 @@ PATTERN_DESCRIPTIONS: Final = {
     r"^[0-9a-f]{1,64}$": "1 to 64 lowercase hexadecimal digits",
     r"^[0-9a-f]{32}$": "32 lowercase hexadecimal digits",
     r"^[0-9a-f]{64}$": "64 lowercase hexadecimal digits",
+    r"^[0-9a-fA-F]{64}$": "64 hexadecimal digits",
+    r"^[0-9a-fA-F]{128}$": "128 hexadecimal digits",
     r"^(sha256:[0-9a-f]{64}|sha512:[0-9a-f]{128})?$": "sha256: or sha512: and the checksum in lowercase hexadecimal",
     r"^(https?://[^\s/@]+(/\S*)?)?$": "an http:// or https:// address without a login",
     r"^(both|stdout|stderr)$": "both, stdout or stderr",

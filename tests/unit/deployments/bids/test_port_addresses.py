@@ -22,6 +22,7 @@ from deployments.rules.ports import PortBinding
 from node.machines.rules.binding import format_port_binding, parse_port_binding
 from node.models import PortReservation, Reservation
 from tests.support.deployments import factories
+from tests.support.deployments.guest_jobs import create_guest
 from workers.docker.rules.container import HostSettings, build_container_document
 from workers.executors.order import ExecutionRequest
 
@@ -109,13 +110,13 @@ def test_port_address_reaches_the_document_manifest_and_engine() -> None:
 
 
 @pytest.mark.django_db
-def test_local_users_may_bind_ports_that_other_sites_may_not() -> None:
-    node, owner = factories.make_node(), factories.make_owner()
+def test_local_users_may_bind_ports_that_guests_may_not(guest_kind) -> None:
+    node, owner, guest = factories.make_node(), factories.make_owner(), create_guest(guest_kind)
     tree = of({"public": "127.0.0.1:5432"})  # within the range for the own site
     asked = RequestedEnsemble.from_ensemble(parse_ensemble(json.dumps(tree)).require_ensemble())
     assert offers(node, asked, None, owner=owner)["here"] == []
     document = asked.document("e" * 8, 0)
-    (reason,) = offers(node, RequestedEnsemble.parse(document), None, owner=owner)["here"]
+    (reason,) = offers(node, RequestedEnsemble.parse(document), None, owner=guest)["here"]
     assert "outside allowed range" in reason["message"]
     # An earlier release would open the port to all: it reads this list, and no owner allows what is on it.
     assert document["Request"][0]["V1"]["Allowances"] == ["port_address"]
@@ -129,7 +130,7 @@ def test_local_users_may_bind_ports_that_other_sites_may_not() -> None:
     )
     assert offers(node, open_to_all, None, owner=owner)["here"] == []
     theirs = RequestedEnsemble.parse(open_to_all.document("e" * 8, 0))
-    assert "outside allowed range" in offers(node, theirs, None, owner=owner)["here"][0]["message"]
+    assert "outside allowed range" in offers(node, theirs, None, owner=guest)["here"][0]["message"]
 
 
 @pytest.mark.django_db
