@@ -176,8 +176,9 @@ class FileStore(Protocol):
     """The uploaded files of one owner on this node, in parts. Missing and invalid ones are Refusals."""
 
     root: Path
-    # The size beyond which new parts are refused, because of the owner's disk quota.
-    quota_bytes: int | None
+    # The size beyond which new parts are refused, and a sentence about the limit that sets it.
+    limit_bytes: int | None
+    limit_reason: str
     # The bytes of results, which do not count for the limit of uploads.
     results_bytes: int
 

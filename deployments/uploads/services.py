@@ -39,7 +39,7 @@ from deployments.versions.selectors import (
     list_retained_versions,
     list_versions_in_use,
 )
-from deployments.volumes.selectors import load_disk_quota
+from deployments.volumes.disk_limits import list_upload_limits
 from deployments.worker_interfaces import (
     WORKER_INTERFACES,
     FetchedCommit,
@@ -65,22 +65,24 @@ def _open_store(owner_key: str) -> FileStore:
 
 
 def open_store_for_upload(owner: Identity) -> FileStore:
-    """Return the uploaded files of an owner, as a store that refuses to grow beyond their disk quota."""
+    """Return the uploaded files of an owner, as a store that refuses to grow beyond their limits."""
     store = get_upload_store(owner)
     versions = ResultsVersion.objects.filter(allocation__owner=owner).exclude(digest="")
     store.results_bytes = versions.aggregate(size=Sum("size_bytes"))["size"] or 0
-    used_bytes, quota_bytes = load_disk_quota(owner)
-    if quota_bytes is not None:
-        volume = Volume.objects.filter(node=local_node(), owner=owner, name=FILES_VOLUME)
+    node = local_node()
+    if limit := min(list_upload_limits(node, owner), default=None):
+        volume = Volume.objects.filter(node=node, owner=owner, name=FILES_VOLUME)
         # The usage includes the store as it was last measured. What has arrived since then counts, too.
         measured_bytes = min(store.size, volume.values_list("used_bytes", flat=True).first() or 0)
-        store.quota_bytes = quota_bytes - used_bytes + measured_bytes
+        store.limit_bytes, store.limit_reason = limit.left + measured_bytes, limit.reason
         volume.update(measured_at=None)
     return store
 
 
 def complete_upload(owner: Identity, digest: str) -> Bundle:
     """Check and keep a bundle. A client does not send the results in it, which the site has. Raise Refusal."""
+    if owner.is_guest:  # the lender's ledger would get the end of the upload only minutes later
+        Volume.objects.filter(node=local_node(), owner=owner, name=FILES_VOLUME).update(measured_at=None)
     try:
         return get_upload_store(owner).commit_bundle(digest)
     except Refusal as refusal:

@@ -2,13 +2,15 @@
 
 from typing import NamedTuple
 
+from django.db.models import Max, Sum
+
 from capabilities.models import Identity
 from deployments.volumes.selectors import load_disk_quota
 from node.machines.rules.quantities import format_byte_size
 from node.machines.rules.resources import Resources
 from node.machines.services.disk_usage import sum_kept_container_bytes
 from node.machines.services.ledger import ledger
-from node.models import Node
+from node.models import Node, Onboarding, Volume
 from node.selectors import find_onboarded_resources
 from node.volumes.services import sum_settled_volume_bytes
 
@@ -49,6 +51,22 @@ def list_owner_limits(node: Node, owner: Identity | None) -> list[DiskLimit]:
             left = max(0, compute_unstored_share(node, owner, offer, percent))
             reason = f"one owner may use {percent:g} % of {node.name}, which leaves space for {format_byte_size(left)}"
             limits.append(DiskLimit(left, reason, f"share:{node.pk}:{owner.pk}"))
+    return limits
+
+
+def list_upload_limits(node: Node, owner: Identity) -> list[DiskLimit]:
+    """Return the limits of the files that an owner uploads to a node. A guest uploads before any bid."""
+    if not owner.is_guest:
+        return list_quota_limits(owner)
+    limits = list_owner_limits(node, owner)
+    if find_onboarded_resources(node) is None:
+        # The node only passes the files on, so guests may store as much as would fit on another node.
+        offers = Onboarding.objects.filter(node__site="", node__left_at=None)
+        volumes = Volume.objects.filter(node=node, owner__kind__in=Identity.GUEST_KINDS)
+        offered_bytes = offers.aggregate(size=Max("disk_bytes", default=0))["size"]
+        left = max(0, offered_bytes - volumes.aggregate(size=Sum("settled_bytes", default=0))["size"])
+        reason = f"this site offers no more than {format_byte_size(left)} of free disk"
+        limits.append(DiskLimit(left, reason, f"offer:{node.pk}"))
     return limits
 
 

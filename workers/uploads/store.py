@@ -81,8 +81,9 @@ class BundleStore:
 
     def __init__(self, root: Path, owner_root: Path | None = None) -> None:
         self.root = root
-        # The size up to which the owner's disk quota lets this store grow. Only uploads set it.
-        self.quota_bytes: int | None = None
+        # The size up to which this store may grow, and a sentence about that limit. Only uploads set them.
+        self.limit_bytes: int | None = None
+        self.limit_reason = ""
         # The bytes of results, which have a limit of their own. Only uploads set it.
         self.results_bytes = 0
         # The store beside the volumes. For a person of another site that is the one of the whole site.
@@ -570,13 +571,12 @@ class BundleStore:
                     status=413,
                     hint=f"delete the volume {FILES_VOLUME}, or wait until unused files are deleted",
                 )
-            if is_limited and self.quota_bytes is not None and before + size > self.quota_bytes:
+            if is_limited and self.limit_bytes is not None and before + size > self.limit_bytes:
                 raise Refusal(
                     "quota_exceeded",
-                    f"your disk quota leaves {format_byte_size(max(0, self.quota_bytes))} for uploaded files, "
-                    "and with this upload they have more",
+                    f"this upload does not fit: {self.limit_reason}",
                     status=409,
-                    hint=f"send fewer files, or ask for a larger quota; `{DMS} volumes delete {FILES_VOLUME}` "
+                    hint=f"send fewer files, or ask for more space; `{DMS} volumes delete {FILES_VOLUME}` "
                     "removes earlier uploads, and the part of this one that has arrived",
                 )
             os.pwrite(file, f"{max(0, before + size):<20}".encode(), 0)

@@ -1,5 +1,7 @@
 """The results of guests count against the offer, and a clean-up takes only what an ended site has left."""
 
+import os
+
 import pytest
 from django.conf import settings
 from django.utils import timezone
@@ -10,17 +12,20 @@ from deployments.engine.advance import deployment_advance
 from deployments.guests.leftovers import describe_leftovers, remove_leftovers
 from deployments.lending.disk import list_site_disks
 from deployments.lending.guests import require_former_guest
+from deployments.lending.services import pause_lending
+from deployments.uploads.services import open_store_for_upload
 from node.machines.rules.succession import Claimant, LedgerHolder
 from node.machines.services.balance import compute_free_capacity, load_ledger_account
 from node.machines.services.ledger import ledger
-from node.models import GuestOutput, Image, Node, Peer, Volume
+from node.models import GuestOutput, Image, Node, Onboarding, Peer, Volume
 from node.volumes.services import DELETED_PREFIX
 from tests.support.deployments import factories
+from tests.support.guest_accounts import make_guest_account
 from workers.volumes.limits import RealDisk, measure_disk_pools
-from workers.volumes.services import purge_deleted_volume
+from workers.volumes.services import VolumeMeter, purge_deleted_volume
 
 pytestmark = [pytest.mark.django_db, pytest.mark.ci]
-GIB = 1 << 30
+GIB, MIB = 1 << 30, 1 << 20
 
 
 @pytest.fixture
@@ -62,6 +67,37 @@ def test_results_in_the_volume_of_uploads_count_once(node: Node) -> None:
     _, offer = measure_disk_pools(node, {}, RealDisk(500 * GIB, 0))
     assert offer.left_bytes == 18 * GIB
     assert dict(list_site_disks()[0].list_parts()) == {"results": 29 * GIB, "logs": GIB, "uploads": 2 * GIB}
+
+
+def upload(owner: Identity, size_mib: int) -> None:
+    open_store_for_upload(owner).add_all([os.urandom(MIB // 2) for _ in range(2 * size_mib)])
+
+
+@pytest.mark.parametrize("is_offered_elsewhere", [False, True])
+def test_uploads_of_all_guest_accounts_stay_within_the_offer(node: Node, is_offered_elsewhere: bool) -> None:
+    lena, omar = make_guest_account("lena"), make_guest_account("omar")
+    if is_offered_elsewhere:
+        node.onboarding.delete()
+        factories.make_node()
+    Onboarding.objects.update(disk_bytes=11 * MIB // 2)
+    pause_lending(node.identity, timezone.now(), evicts=True)
+
+    upload(lena, 3)
+    with pytest.raises(Refusal, match="offer"):
+        upload(lena, 3)
+    VolumeMeter().sweep(node)
+    assert [(disk.site, disk.uploads_bytes // MIB) for disk in list_site_disks()] == [("lena", 3)]
+    with pytest.raises(Refusal, match="offer"):
+        upload(omar, 3)
+    upload(lena, 2)
+    upload(factories.make_owner(), 6)
+
+
+def test_guest_account_uploads_nothing_while_nothing_is_offered(node: Node) -> None:
+    guest = make_guest_account()
+    node.onboarding.delete()
+    with pytest.raises(Refusal, match="offer"):
+        upload(guest, 1)
 
 
 def test_hidden_volumes_are_counted_under_their_content_type(node: Node) -> None:

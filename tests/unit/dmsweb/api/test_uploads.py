@@ -26,6 +26,7 @@ from dmsweb.api.uploads import (
     UploadMiddleware,
     read_upload_chunks,
 )
+from node.models import Onboarding
 from tests.support.guest_accounts import make_guest_account
 from tests.support.node.messaging import create_local_site
 from tests.support.storage.file_store import pack_files
@@ -113,7 +114,8 @@ def test_upload_of_a_guest_account_uses_the_machines_rate_for_guests(path: str, 
     sizes: list[int] = []
     monkeypatch.setattr(GuestRateLimit, "reserve", lambda self, size, **_: sizes.append(size) or 0.0)
     data = encode_chunk_frames(PARTS) if path == PATH else pack_files(("a", random.randbytes(100_000)))
-    with create_local_site():
+    with create_local_site() as here:
+        Onboarding.objects.create(node=here.node, cpu_centicores=100, ram_bytes=1 << 30, disk_bytes=1 << 30)
         token = create_api_token(make_guest_account().user, "test", capabilities=[])
         status, _ = asyncio.run(answered({"authorization": f"Bearer {token}"}, cut(data, 65_536), path))
     assert status in (200, 201)
