@@ -7,7 +7,7 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.selectors import get_site_identity
-from capabilities.services import ensure_user_identity, grant_capabilities
+from capabilities.services import authorize, ensure_user_identity, grant_capabilities
 from dmsweb.accounts.services import build_unsaved_user
 from node.guests.rules import FETCH_CAPABILITIES, WORK_CAPABILITIES
 from node.models import GuestAgreement
@@ -33,9 +33,10 @@ def create_guest_account(name: str, expires_at: datetime) -> Identity:
 
 @transaction.atomic
 def renew_guest_agreement(identity: Identity, expires_at: datetime) -> None:
-    """Let a guest run work until `expires_at`. An agreement in force is never shortened."""
+    """Let a guest run work until `expires_at`. A right that the guest still has is never shortened."""
     agreement, now = GuestAgreement.objects.select_for_update().get(identity=identity), timezone.now()
-    if agreement.is_in_force(now) and agreement.expires_at >= expires_at:
+    can_run = authorize(identity, "/dms/node/deployment/new").allowed  # the token may have been revoked
+    if can_run and agreement.is_in_force(now) and agreement.expires_at >= expires_at:
         return
     agreement.expires_at, agreement.ended_at = expires_at, None
     agreement.save(update_fields=["expires_at", "ended_at"])

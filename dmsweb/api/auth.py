@@ -7,7 +7,7 @@ from knox.auth import TokenAuthentication
 from rest_framework.exceptions import AuthenticationFailed
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.accounts.computer.registrations import record_computer_seen
+from dmsweb.accounts.computer.registrations import is_computer_token, record_computer_seen
 from dmsweb.accounts.token.services import authenticate_api_token
 
 
@@ -37,7 +37,7 @@ class BearerToken(TokenAuthentication):  # type: ignore[misc]
             row = authenticate_api_token(token.decode())
         except Refusal as refusal:
             raise TokenRefusedError(refusal) from None
-        if row.expiry is None:  # as the token of every computer
+        if is_computer_token(row):
             record_computer_seen(row.token_key)
         return row.user, row
 

@@ -8,11 +8,12 @@ import re
 from typing import Final
 
 from django.db import close_old_connections
+from django.utils import timezone
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.accounts.computer.middleware import TOKEN_KEY
-from dmsweb.accounts.computer.registrations import record_computer_seen
+from dmsweb.accounts.computer.registrations import SEEN_PRECISION, record_computer_seen
 from dmsweb.accounts.token.services import find_api_token
 from dmsweb.addresses.rules.headers import FORWARDED, Headers
 from dmsweb.api.limits import Application, Receive, Scope, Send, send_asgi_refusal
@@ -71,7 +72,8 @@ def _admit_computer(sender: str, headers: Headers) -> Computer:
     for name, value in headers:
         if name == b"authorization":
             _require_token_of_account(computer, value)
-    record_computer_seen(computer.token_key)
+    if computer.last_seen_at is None or computer.last_seen_at <= timezone.now() - SEEN_PRECISION:
+        record_computer_seen(computer.token_key)
     return computer
 
 

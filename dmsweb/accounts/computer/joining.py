@@ -38,7 +38,8 @@ def join_computer(call: Call, *, key: str, proof: bytes, user_name: str, host_na
     if not PublicKey(KeyType.Ed25519, bytes.fromhex(key)).verify(signed, proof):
         raise Refusal("bad_proof", "nothing proves that the computer with this key uses the link", status=403)
     with transaction.atomic():
-        # A repeated request waits here for the first one, and then finds its computer.
+        # Joins take turns, so that each finds the names and the keys that those before it have taken.
+        Identity.objects.select_for_update(no_key=True).get(pk=get_site_identity().pk)
         link = Invitation.objects.select_for_update(no_key=True).get(pk=link.pk)
         computer = Computer.objects.filter(endpoint_key=key).first()
         if link.used_at and (computer is None or computer.identity.did != link.used_by):

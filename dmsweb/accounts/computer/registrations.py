@@ -21,6 +21,7 @@ from node.peers.services.endpoint import reload_endpoint
 from node.peers.services.peers import refresh_peer_pages
 
 SEEN_PRECISION: Final = timedelta(minutes=1)
+TOKEN_NAME_PREFIX: Final = "computer "  # noqa: S105 - a name, no secret
 TOKEN_PURPOSE: Final = b"dms:computer-token:1"
 
 
@@ -29,7 +30,9 @@ def register_computer(account: Identity, endpoint_key: str, name: str) -> Comput
     """Store a computer with a new API token, and make the endpoint accept its key."""
     require_capacity_for_computer(account)
     # The token never expires, because the computer could not get another by itself.
-    token, text = ApiToken.objects.create(user=account.user, expiry=None, name=f"computer {name}"[:64])
+    token, text = ApiToken.objects.create(
+        user=account.user, expiry=None, name=f"{TOKEN_NAME_PREFIX}{name}"[:64]
+    )
     reload_endpoint()
     return Computer.objects.create(
         identity=account,
@@ -56,6 +59,11 @@ def require_capacity_for_computer(account: Identity) -> None:
 def unseal_computer_token(computer: Computer) -> str:
     """Return the text of a computer's API token."""
     return custody.unseal_secret(bytes(computer.sealed_token), TOKEN_PURPOSE).decode()
+
+
+def is_computer_token(token: ApiToken) -> bool:
+    """Say, without a query, whether an API token is that of a computer."""
+    return token.expiry is None and token.name.startswith(TOKEN_NAME_PREFIX)
 
 
 def record_computer_seen(token_key: str) -> None:

@@ -1,12 +1,17 @@
 """Computers join accounts with links, and are listed and revoked."""
 
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
 import pytest
+from django.db import connection, connections
 from django.test import Client
+from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
+from capabilities.models import Token
 from capabilities.rules.refusal import Refusal
 from capabilities.services import authorize
 from dmsweb.accounts.invitation.services import accept_person_invitation
@@ -14,6 +19,7 @@ from dmsweb.accounts.models import ApiToken, User
 from dmsweb.accounts.roles import get_role_name
 from dmsweb.accounts.services import create_user, set_user_active
 from dmsweb.accounts.token.services import create_api_token, revoke_api_token
+from dmsweb.setup.steps import LOCAL_TOKEN_NAME
 from node.guests.agreements import end_guest_agreement
 from node.guests.names import derive_account_name, derive_computer_name
 from node.models import Computer, GuestAgreement, Invitation, NodeEvent, Notice, Peer
@@ -160,6 +166,58 @@ def test_new_pool_link_renews_the_agreement_and_keeps_the_token(site, guest, has
     assert (joined["Account"], joined["Token"]) == ("lena", token)
     assert GuestAgreement.objects.get().is_in_force(timezone.now() + timedelta(days=300))
     assert authorize(guest.row.identity, RUN).allowed
+
+
+def test_new_link_with_an_earlier_end_replaces_a_revoked_token(site, guest):
+    def list_work_tokens():
+        valid = Token.objects.filter(owner=guest.row.identity, revoked_at=None)
+        return [token for token in valid if RUN in token.capabilities]
+
+    guest.join(site, create_pool_link(site, MemberDays=7))
+    [token] = list_work_tokens()
+    assert GuestAgreement.objects.get().is_in_force(timezone.now() + timedelta(days=29))
+    invoke(site.root, "/dms/cap/revoke", ID=token.pk)
+    assert not authorize(guest.row.identity, RUN).allowed
+
+    guest.join(site, create_pool_link(site, MemberDays=7))
+
+    assert authorize(guest.row.identity, RUN).allowed
+    [token] = list_work_tokens()
+    assert max(token.expires_at, GuestAgreement.objects.get().expires_at) < timezone.now() + timedelta(days=8)
+
+
+@pytest.mark.postgresql
+@pytest.mark.parametrize(
+    ("has_one_key", "accounts"), [(False, ["lena", "lena-2", "lena-3"]), (True, ["lena"] * 3)]
+)
+def test_concurrent_joins_with_one_name_or_key_all_succeed(site, has_one_key, accounts):
+    laptops = [Laptop()] * 3 if has_one_key else [Laptop() for _ in range(3)]
+    links, start = [create_pool_link(site) for _ in laptops], threading.Barrier(3, timeout=30)
+
+    def join(laptop, link):
+        start.wait()
+        try:
+            return laptop.join(site, link).get("Account", "")
+        finally:
+            connections.close_all()
+
+    with ThreadPoolExecutor(3) as pool:
+        assert sorted(pool.map(join, laptops, links)) == accounts
+
+
+def test_only_the_token_of_a_computer_costs_a_query_for_computers(site, guest):
+    def count_queries(token):
+        with CaptureQueriesContext(connection) as queries:
+            assert (
+                Client().get("/api/v1/me/", headers={"Authorization": f"Bearer {token}"}).status_code == 200
+            )
+        return sum('"last_seen_at"' in query["sql"] for query in queries)
+
+    _, local_token = ApiToken.objects.create(user=site.root.user, expiry=None, name=LOCAL_TOKEN_NAME)
+    assert (count_queries(local_token), count_queries(guest.token)) == (0, 1)
+    Computer.objects.update(last_seen_at=None)
+    count_queries(guest.token)
+    assert guest.row.last_seen_at is not None
 
 
 def test_link_from_before_the_end_renews_nothing(site, guest):

@@ -9,6 +9,7 @@ import pytest
 from allauth.mfa.recovery_codes.internal.auth import RecoveryCodes
 from allauth.mfa.totp.internal.auth import TOTP, generate_totp_secret
 from allauth.usersessions.models import UserSession
+from django.db.backends.utils import CursorWrapper
 from django.test import Client
 from django.urls import ResolverMatch, URLResolver, get_resolver
 
@@ -280,6 +281,18 @@ def test_request_records_when_the_computer_was_seen(agent):
     agent.find_caller()
     assert first_seen is not None
     assert agent.laptop.row.last_seen_at == first_seen
+
+
+def test_request_with_a_token_checks_once_when_the_computer_was_seen(agent, monkeypatch):
+    statements, execute = [], CursorWrapper.execute
+
+    def record(cursor, sql, *args):  # the request runs in other threads, which have their own connections
+        statements.append(sql)
+        return execute(cursor, sql, *args)
+
+    monkeypatch.setattr(CursorWrapper, "execute", record)
+    assert agent.find_caller(authorization=f"Bearer {agent.laptop.token}") == "person"
+    assert sum('"last_seen_at" >' in sql for sql in statements) == 1
 
 
 def test_guest_opens_the_dashboard_but_sets_no_password(site):
