@@ -1,6 +1,7 @@
 """A guest of either kind gets none of the rights and data that the site's own people have."""
 
 import re
+import shutil
 from pathlib import Path
 
 import pytest
@@ -25,6 +26,7 @@ from deployments.transfers.services import require_transferable
 from dmsweb.backup.rows import collect_uploaded_files, list_results_digests, save_running_jobs
 from node.models import Allowance, Node, Volume
 from node.profile.rules.preferences import CONTRACTS
+from tests.support.bundles import store_bundle
 from tests.support.deployments import factories
 from tests.support.deployments.guest_jobs import (
     create_guest,
@@ -36,8 +38,12 @@ from tests.support.deployments.guest_jobs import (
 )
 from tests.support.guest_accounts import make_guest_account
 from tests.support.results import store_results
+from workers.executors.base import ExecutorError
+from workers.executors.order import ExecutionRequest
 from workers.results.limits import ResultsLimit
 from workers.runner.request import build_work_order
+from workers.uploads.inputs import attach_input_files
+from workers.uploads.store import BundleStore
 
 pytestmark = [pytest.mark.django_db, pytest.mark.ci]
 
@@ -117,6 +123,20 @@ def test_backup_of_the_site_has_no_results_of_a_guest(guest, tmp_path: Path):
     Allocation.objects.update(status="completed")
     digests = {digest, *list_results_digests(with_downloaded=True)}
     assert not any(digest in name for name in collect_uploaded_files(settings.DMS_HOME.root, digests))
+
+
+def test_job_of_a_guest_account_says_that_a_restore_has_left_out_its_files(node):
+    guest, home = make_guest_account(), settings.DMS_HOME.root
+    store = BundleStore.for_owner(home, guest.did)
+    digest = store_bundle(store, "print(1)")
+    tree = make_container_ensemble()
+    tree["allocations"]["web"]["execution"]["files"] = [{"path": "/work", "bundle": digest}]
+    instance = get_job(guest, tree).instances.get()
+    assert not any(digest in name for name in collect_uploaded_files(home, set()))
+    shutil.rmtree(store.root)
+
+    with pytest.raises(ExecutorError, match=r"its files are not available: .*deploy again from the folder"):
+        attach_input_files(ExecutionRequest.from_order(build_work_order(instance)), instance)
 
 
 def test_queued_work_of_a_guest_account_never_holds_up_the_own_people(node):
