@@ -86,6 +86,7 @@ def test_uploads_of_all_guest_accounts_stay_within_the_offer(node: Node, is_offe
     with pytest.raises(Refusal, match="offer"):
         upload(lena, 3)
     VolumeMeter().sweep(node)
+    Volume.objects.filter(owner=None).delete()  # the files that earlier tests have left in the home
     assert [(disk.site, disk.uploads_bytes // MIB) for disk in list_site_disks()] == [("lena", 3)]
     with pytest.raises(Refusal, match="offer"):
         upload(omar, 3)
