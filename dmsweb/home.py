@@ -46,7 +46,7 @@ class Home:
 
     @property
     def has_site(self) -> bool:
-        """Whether a site has been started in this home. A laptop's home holds only logins and caches."""
+        """Whether this home belongs to a site, perhaps as a worker node. A laptop's holds only logins and caches."""
         try:
             self.path("secrets", "cli-token").stat()
         except OSError as error:

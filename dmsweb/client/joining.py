@@ -8,8 +8,10 @@ from dataclasses import dataclass, replace
 from importlib.util import find_spec
 from itertools import count
 from typing import Final
+from urllib.parse import urlsplit
 
 from capabilities.key.rules.keys import KeyType, PrivateKey
+from capabilities.rules.hosts import is_loopback_host
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.client.agent.settings import ensure_computer_seed, load_connection_settings
@@ -18,6 +20,7 @@ from dmsweb.client.saved_login import AGENT_SCHEME, SavedLogin, list_joined_site
 from dmsweb.client.transport import NO_TOKEN, Transport
 from dmsweb.home import Home
 from node.guests.rules import JOIN, build_computer_proof_bytes
+from node.peers.rules.addresses import is_plain_http_allowed, validate_site_url
 from node.peers.rules.delivery import UNKNOWN_ENDPOINT_CODE
 from node.peers.rules.invitations import InvitationLink
 from node.peers.rules.link_requests import compose_link_request, read_link_response
@@ -28,6 +31,8 @@ CONNECT_TIMEOUT_S: Final = 20.0
 NAME_MAX_LENGTH: Final = 40
 # A site of release 0.7 refuses the behavior with one of these.
 OLD_SITE_CODES: Final = (UNKNOWN_ENDPOINT_CODE, "unknown_behavior")
+# After one of these, another route to the site may work.
+ROUTE_FAILURE_CODES: Final = (SITE_OFFLINE, "unreachable", "connection_refused", "timed_out", "plain_http")
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,9 +55,11 @@ def join_site_as_computer(home: Home, link: InvitationLink) -> JoinedAccount:
     uses_endpoint = can_use_endpoint(link) and load_connection_settings(home).is_enabled
     for login in _list_possible_logins(link, name, uses_endpoint=uses_endpoint):
         try:
+            if not login.endpoint:
+                validate_site_url(login.url, allow_http=is_plain_http_allowed())
             return _join_at(home, link, login)
         except Refusal as refusal:
-            if refusal.code not in (SITE_OFFLINE, "unreachable", "connection_refused", "timed_out"):
+            if refusal.code not in ROUTE_FAILURE_CODES:
                 raise
             failures.append(refusal)
     # The addresses of a site with an endpoint mostly work only in its own home, so their failures explain nothing.
@@ -65,6 +72,8 @@ def _list_possible_logins(link: InvitationLink, name: str, *, uses_endpoint: boo
     """Return the routes to the site. Its endpoint comes first, because that works from any network."""
     login = SavedLogin("", NO_TOKEN, name=name, did=link.did)
     urls = [address for address in link.addresses if not is_multiaddr(address)]
+    if link.endpoint is not None:  # such a link is made for another machine, so the loopback is the lender's
+        urls = [url for url in urls if not is_loopback_host(urlsplit(url).hostname or "")]
     logins = [replace(login, url=url, pin=link.tls if url.startswith("https:") else "") for url in urls]
     if uses_endpoint:
         return [replace(login, url=f"{AGENT_SCHEME}{name}", endpoint=str(link.endpoint)), *logins]

@@ -42,6 +42,15 @@ def is_transient(refusal: Refusal, *, while_waiting: bool = False) -> bool:
     return refusal.code in TRANSIENT_CODES or is_response_lost(refusal)
 
 
+def is_outcome_unknown(refusal: Refusal) -> bool:
+    """Return whether the site may have carried out the request all the same."""
+    return (
+        refusal.status >= HTTPStatus.INTERNAL_SERVER_ERROR
+        or refusal.code == IN_PROGRESS
+        or is_transient(refusal, while_waiting=True)
+    )
+
+
 def retry_lost_response[Result](request: Callable[[], Result]) -> Result:
     """Send a request that is safe to repeat, and a few more times within a second while its response is lost."""
     for pause_s in QUICK_PAUSES_S:

@@ -28,7 +28,7 @@ from dmsweb.client.checkpoints.unfinished_jobs import (
 from dmsweb.client.errors import InvalidArgument
 from dmsweb.client.history.database import open_history
 from dmsweb.client.history.jobs import JobRecord, save_job
-from dmsweb.client.history.replaced_jobs import record_replacement
+from dmsweb.client.history.places import save_place
 from dmsweb.client.rerun.changed_files import describe_earlier_results
 from dmsweb.client.rerun.previous_job import (
     PreviousJob,
@@ -40,7 +40,7 @@ from dmsweb.client.rerun.previous_job import (
     find_job_to_continue,
     lock_command,
 )
-from dmsweb.client.rerun.takeover import Takeover, plan_takeover
+from dmsweb.client.rerun.takeover import Takeover, finish_interrupted_takeover, hand_over_copy, plan_takeover
 from dmsweb.client.results.mapping import ResultMapping
 from dmsweb.client.saved_login import SavedLogin
 from dmsweb.client.scripts.script_run import ScriptRun
@@ -122,10 +122,10 @@ class PreparedTask:
     takeover: Takeover | None = None
 
     def replace_earlier_job(self, session: SiteSession) -> AbstractContextManager[None]:
-        """Return the block in which a new job is submitted. Unless that fails, the job before it is given up."""
+        """Return the block in which a new job is submitted. Unless it is refused, the job before it is given up."""
         if self.takeover is None:
             return nullcontext()
-        return record_replacement(session.home, self.takeover.job.id, self.takeover.job.site_url)
+        return self.takeover.give_up_job(session.home)
 
     def finish_submission(self, session: SiteSession, job_id: str) -> None:
         """Remember the job or array that the site has accepted, and let an equal command go on."""
@@ -140,7 +140,7 @@ class PreparedTask:
         try:
             record_unfinished_job(session.home, job)
             if self.takeover:
-                self.takeover.hand_over(session.home, job)
+                hand_over_copy(session.home, self.takeover.job, job)
         except OSError as error:  # the job runs already
             session.output.log(f"this computer cannot keep a copy of the job's results: {error}")
         forget_earlier_jobs(session.home, job)
@@ -186,12 +186,21 @@ def prepare_task(
         if rerun and can_continue_task(task, inputs, identity):
             task = replace(task, metadata=identity.build_metadata())
             lock.push(lock_command(session, identity.key))
-            earlier = _find_work_to_continue(session, identity, task, rerun)
-            if not identity.is_array and (site := find_joined_site(session)):
+            site = find_joined_site(session)
+            if site and not identity.is_array:
                 unfinished = _describe_unfinished_job(site, identity, inputs)
+                finish_interrupted_takeover(session, identity, unfinished)
+            earlier = _find_work_to_continue(session, identity, task, rerun)
+            if site and unfinished:
+                last_id = earlier.known["LastID"] if earlier.known else ""
                 ask = (lambda question: True) if rerun.may_take_over else submitter.ask
-                if takeover := plan_takeover(session, site, identity, task, resume=rerun.resume, ask=ask):
+                if takeover := plan_takeover(
+                    session, site, identity, task, last_id=last_id, resume=rerun.resume, ask=ask
+                ):
                     earlier = earlier._replace(job=None)  # this site's job is older than the replaced one
+            if site:  # the choice of a site asks only these about earlier runs
+                with open_history(session.home) as history:
+                    save_place(history, identity.subject, site.name)
 
         upload: SelectedUpload | RepositoryUpload | None = None
         record, machines = None, ""

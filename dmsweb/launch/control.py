@@ -231,7 +231,7 @@ def read_last_port(home: Home) -> int | None:
     return int(port) if port else None
 
 
-def has_site(home: Home) -> bool:
+def has_hosted_site(home: Home) -> bool:
     """Say whether a site of its own has run in this home. A worker node listens on no port, and remembers none."""
     joined = site_addresses.load_addresses(home) or membership.read(home)
     last = table.read_json(home.path("run", "last.json"))

@@ -18,7 +18,8 @@ LAST_SEEN = "was last seen 3 h ago"
 class JoinedSite(ScriptedSite):
     """`requests` has the body of the last call of each behavior, and `sent` the chunks that the site has served.
 
-    `on_call` has functions that run before a behavior responds. One that returns a code refuses the call.
+    `on_call` has functions that run before a behavior responds. One that returns a code refuses the call, with
+    `refusal_status`.
     """
 
     def __init__(self, name: str, home: Home) -> None:
@@ -26,6 +27,7 @@ class JoinedSite(ScriptedSite):
         self.name, self.job_id = name, compute_chunk_digest(name.encode())
         self.deployment["id"] = self.job_id
         self.is_off = False
+        self.refusal_status = 409
         self.chunks: dict[str, bytes] = {}
         self.offer: dict[str, Any] = {"version": None}
         self.sent: list[bytes] = []
@@ -67,7 +69,7 @@ class _JoinedSiteHandler(ScriptedHandler):
         if site.is_off:
             self._refuse("site_offline", 503)
         elif name in site.on_call and (code := site.on_call[name]()):
-            self._refuse(code, 409)
+            self._refuse(code, site.refusal_status)
         elif name == "add":
             site.chunks |= {compute_chunk_digest(chunk): chunk for chunk in decode_chunk_frames(body)}
             self._send_json({})

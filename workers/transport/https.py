@@ -18,7 +18,7 @@ import httpx
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.certificate_pins import PIN_MARK, build_pinned_context
-from node.peers.rules.addresses import validate_site_url
+from node.peers.rules.addresses import is_plain_http_allowed, validate_site_url
 from node.peers.rules.delivery import (
     DeliveryStep,
     RefusedThere,
@@ -37,11 +37,6 @@ STEP_DESCRIPTIONS: dict[DeliveryStep, str] = {
     "connect": "no connection",
     "tls": "no secure connection",
 }
-
-
-def is_plain_http_allowed() -> bool:
-    """Say whether the operator allows plain HTTP to other machines."""
-    return os.environ.get("DMS_PEER_PLAIN_HTTP", "").lower() in ("1", "true", "yes", "on")
 
 
 def track_new_connection(event: str, facts: Mapping[str, Any]) -> None:

@@ -19,11 +19,11 @@ from capabilities.rules.certificate_pins import PIN_MARK
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.threaded_websockets import ThreadSafeConnection
 from deployments.worker_interfaces import OpenFailedError
-from node.peers.rules.addresses import validate_site_url
+from node.peers.rules.addresses import is_plain_http_allowed, validate_site_url
 from node.peers.rules.delivery import build_no_stream_refusal
 from node.peers.rules.multiaddr import get_transport_name
 from workers.iroh import control as iroh_control
-from workers.transport.https import build_site_tls_context, is_plain_http_allowed
+from workers.transport.https import build_site_tls_context
 
 CLOSE_TIMEOUT_S: Final = 2.0
 # An address that has failed is tried last for so long. A site behind NAT may publish one that nobody reaches.

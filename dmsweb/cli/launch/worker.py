@@ -74,7 +74,7 @@ def worker(session: Session, action: str, node: str, link: str, detach: bool, fo
         )
     if link:
         home.create()
-        if control.has_site(home):
+        if control.has_hosted_site(home):
             hint = "choose an empty DMS_HOME; the link is still good"
             raise Refusal("home_in_use", f"{home.root} has the data of a site", status=409, hint=hint)
         site_addresses.save_addresses(home, redeem_worker_invitation(link, session.output.log, home))

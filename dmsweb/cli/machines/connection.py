@@ -1,5 +1,6 @@
 """`machines connection`, and the question of consent that `invite` and `join` ask once."""
 
+import os
 import textwrap
 from collections.abc import Sequence
 
@@ -50,6 +51,11 @@ def connection(session: Session, mode: str | None, relays: str | None) -> None:
     if session.is_laptop and (CLIENT_ONLY or list_joined_sites(session.home)):
         _configure_computer(session, mode, relays)
         return
+    # The agent still serves `--url FRIEND`. It comes first, so that `off` holds even if the site is down.
+    is_default_site = session.url in ("", os.environ.get("DMS_URL"))
+    if is_default_site and (list_joined_sites(session.home) or load_stored_settings(session.home).mode):
+        _store_computer_settings(session, mode)
+        session.output.log(f"mode for joined sites: {load_stored_settings(session.home).mode or 'off'}")
     use_saved_login(session)
     if mode is None and relays is None:
         status = session.call("/dms/site/connection/get")

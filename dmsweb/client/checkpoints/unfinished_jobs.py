@@ -37,6 +37,10 @@ class UnfinishedJob:
     # The paths in the job that `run` brings back.
     result_paths: Sequence[str]
     submitted_at: float
+    # Noted before a successor is submitted: its site, the command's last job there, and whether it gets the copy.
+    successor_site: str = ""
+    last_id_at_successor_site: str = ""
+    successor_gets_copy: bool = False
 
     def open_store(self, home: Home) -> CheckpointStore:
         """Return the place of its copy."""

@@ -16,6 +16,7 @@ from typing import Final
 from capabilities.rules.atomic_files import PRIVATE, write_atomically
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from dmsweb.client.retry import is_outcome_unknown
 from dmsweb.home import Home
 
 FOLDER, UNSTOPPED, STOPPED = "replaced", "unstopped", "stopped"
@@ -51,7 +52,7 @@ def require_unreplaced(home: Home, job_id: str) -> None:
 
 @contextmanager
 def record_replacement(home: Home, job_id: str, site_url: str) -> Iterator[None]:
-    """Record a job as replaced before the block submits its successor, and undo that if the block fails."""
+    """Record a job as replaced before the block submits its successor, and undo that if the site refuses it."""
     if is_replaced(home, job_id):
         yield
         return
@@ -61,9 +62,10 @@ def record_replacement(home: Home, job_id: str, site_url: str) -> Iterator[None]
     write_atomically(unstopped, json.dumps([job_id, site_url]), mode=PRIVATE, is_durable=True)
     try:
         yield
-    except BaseException:
-        unstopped.unlink(missing_ok=True)
-        stopped.unlink(missing_ok=True)
+    except Refusal as refusal:
+        if not is_outcome_unknown(refusal):
+            unstopped.unlink(missing_ok=True)
+            stopped.unlink(missing_ok=True)
         raise
 
 

@@ -77,6 +77,11 @@ class RunIdentity:
         command = "" if self.is_name_chosen else self.command
         return _compute_digest([self.name, self.folder, command]).partition(":")[2]
 
+    @property
+    def subject(self) -> str:
+        """The subject under which the history knows the sites of equal runs."""
+        return f"command:{self.key}"
+
     def build_metadata(self) -> dict[str, str]:
         """Return the `metadata` by which the next run finds the job."""
         return {RUN_COMMAND: self.command} | ({RUN_FOLDER: self.folder} if self.folder else {})

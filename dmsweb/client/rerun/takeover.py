@@ -1,21 +1,27 @@
-"""Continues a command's job at another joined site, from this computer's copy, while the job's own site is off.
+"""Continues a command's job at another joined site, from this computer's copy, if its own site cannot.
 
 1. The person agrees to replace the old job, and the new site gets the copy like an upload.
 2. The old job is recorded as replaced. From then on, the next contact with its site stops it.
 3. The new job is submitted with the copy as its first checkpoint, and keeps that copy until it has a newer one.
+4. The new job is recorded. If the run is interrupted before that, the next one at the new site does it.
 """
 
 import time
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, replace
 from functools import partial
 
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.job_defaults import SINGLE_JOB_NAME
-from dmsweb.client.checkpoints.unfinished_jobs import UnfinishedJob, list_unfinished_jobs
+from dmsweb.client.checkpoints.unfinished_jobs import (
+    UnfinishedJob,
+    list_unfinished_jobs,
+    record_unfinished_job,
+)
 from dmsweb.client.history.jobs import find_job
-from dmsweb.client.history.replaced_jobs import is_replaced
-from dmsweb.client.rerun.previous_job import RunIdentity
+from dmsweb.client.history.replaced_jobs import is_replaced, record_replacement
+from dmsweb.client.rerun.previous_job import RunIdentity, fetch_previous_job
 from dmsweb.client.retry import retry_while_unreachable
 from dmsweb.client.saved_login import SavedLogin, find_login
 from dmsweb.client.session import SiteSession
@@ -52,11 +58,34 @@ class Takeover:
         """Return its fields of the request for the new job."""
         return {"Checkpoints": {SINGLE_JOB_NAME: self.checkpoint.digest}} if self.checkpoint else {}
 
-    def hand_over(self, home: Home, successor: UnfinishedJob) -> None:
-        """Give the copy to the job that the site has accepted, and forget the old one. Raises OSError."""
-        if self.checkpoint:
-            self.job.open_store(home).folder.rename(successor.open_store(home).folder)
-        self.job.forget(home)
+    @contextmanager
+    def give_up_job(self, home: Home) -> Iterator[None]:
+        """Give up the old job before the block submits the new one, unless the site refuses that."""
+        record_unfinished_job(home, self.job)
+        with record_replacement(home, self.job.id, self.job.site_url):
+            yield
+
+
+def hand_over_copy(home: Home, job: UnfinishedJob, successor: UnfinishedJob) -> None:
+    """Give a job's copy to the successor that began with it, and forget the job. Raises OSError."""
+    copy, place = job.open_store(home).folder, successor.open_store(home).folder
+    if job.successor_gets_copy and copy.exists() and not place.exists():
+        copy.rename(place)
+    job.forget(home)
+
+
+def finish_interrupted_takeover(session: SiteSession, identity: RunIdentity, new_job: UnfinishedJob) -> None:
+    """Record the successor that this site has accepted from an interrupted run. `new_job` has all but its id."""
+    home = session.home
+    for job in list_unfinished_jobs(home, identity.key):
+        if job.successor_site != new_job.site_name or not is_replaced(home, job.id):
+            continue
+        last_id = fetch_previous_job(session, identity)["LastID"]
+        if last_id not in ("", job.last_id_at_successor_site):
+            successor = replace(new_job, id=last_id)
+            with suppress(OSError):  # then the person is asked about the old job
+                record_unfinished_job(home, successor)
+                hand_over_copy(home, job, successor)
 
 
 def plan_takeover(
@@ -65,18 +94,25 @@ def plan_takeover(
     identity: RunIdentity,
     task: SingleTask,
     *,
+    last_id: str,
     resume: bool,
     ask: Callable[[str], bool | None],
 ) -> Takeover | None:
     """Return what a run at the joined `site` takes over, if anything. Raises Refusal unless the person agrees.
 
-    Whoever starts over, without `resume`, has given up the old job already.
+    Whoever starts over, without `resume`, has given up the old job already. `last_id` is that of the command's last
+    job at `site`.
     """
     home = session.home
     job = next(iter(list_unfinished_jobs(home, identity.key)), None)
-    if job is None or not (obstacle := _describe_obstacle(session, job, site)):
+    if job is None:
         return None
     old_job = f"{identity.name} ({job.id[:8]})"
+    if not (obstacle := _describe_obstacle(session, job, site)):
+        if job.site_url != site.url:
+            session.output.log(f"{old_job} stays on {job.site_name}; this run does not continue it")
+        return None
+    job = replace(job, successor_site=site.name, last_id_at_successor_site=last_id, successor_gets_copy=False)
     stop_notice = f"the job on {job.site_name} is stopped at the next contact, and its results stay there"
     if not resume:
         session.output.log(f"starting {old_job} over on {site.name}; {stop_notice}")
@@ -94,14 +130,15 @@ def plan_takeover(
             hint=f"add --yes to {offer}, or --no-resume to start over without the files that it has written",
         )
     session.output.log(f"going to {offer}; {stop_notice}")
-    return Takeover(job, checkpoint)
+    return Takeover(replace(job, successor_gets_copy=checkpoint is not None), checkpoint)
 
 
 def _describe_obstacle(session: SiteSession, job: UnfinishedJob, chosen_site: SavedLogin) -> str:
-    """Return why a job cannot go on at its own site; empty if that answers."""
+    """Return why a job cannot go on at its own site; empty if it can."""
     home = session.home
     if is_replaced(home, job.id):
-        return "a run that was interrupted has given it up"
+        successor = f", and may have continued it on {job.successor_site}" if job.successor_site else ""
+        return f"a run that was interrupted has given it up{successor}"
     if (job.site_url, job.site_did) == (chosen_site.url, chosen_site.did):
         return ""
     if (login := find_login(home, job.site_url)) is None or login.did != job.site_did:
@@ -109,7 +146,10 @@ def _describe_obstacle(session: SiteSession, job: UnfinishedJob, chosen_site: Sa
     if known := session.offline_sites.get(login.name):
         return known.detail
     try:
-        Transport.connect(home, login.url, login.token).get("/me/")
+        # A guest may ask this only while the agreement is in force. The response does not matter.
+        Transport.connect(home, login.url, login.token).send(
+            "POST", "/dms/node/deployment/new/previous", json={"Name": job.id}
+        )
     except Refusal as refusal:
         return refusal.detail
     return ""

@@ -10,6 +10,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.ensemble.model import Ensemble
 from deployments.ensemble.parse import parse_ensemble
 from deployments.rules.names import derive_deployment_name
+from dmsweb.client.checkpoints.unfinished_jobs import list_unfinished_jobs
 from dmsweb.client.history.database import open_history
 from dmsweb.client.history.places import list_places, save_place
 from dmsweb.client.rerun.previous_job import RunIdentity, encode_folder
@@ -49,7 +50,7 @@ class NewWork:
     @property
     def command_subject(self) -> str:
         """The subject under which the history knows the sites of its earlier runs."""
-        return f"command:{self.identity.key}" if self.identity else self.project_subject
+        return self.identity.subject if self.identity else self.project_subject
 
 
 def choose_site_for_task(
@@ -138,13 +139,23 @@ def _choose_site(session: SiteSession, work: NewWork, options: DeploymentOptions
 def _select_best_site(session: SiteSession, work: NewWork, machine: str) -> str:
     """Select the site with the best offer, and return the reason for that."""
     size_ensemble = build_size_ensemble(work.ensemble)
-    survey = Survey(session, lambda site: fetch_offer(site, size_ensemble, machine, work.identity))
+    joined = {site.name for site in session.sites}
     with open_history(session.home) as history:
         command_sites, project_sites = (
-            [site for site in list_places(history, subject) if site in survey.sites]
+            [site for site in list_places(history, subject) if site in joined]
             for subject in (work.command_subject, work.project_subject)
         )
+    if work.identity:  # these records outlast a deleted history
+        job_sites = (job.site_name for job in list_unfinished_jobs(session.home, work.identity.key))
+        command_sites += [site for site in job_sites if site in joined and site not in command_sites]
     known_sites = list(dict.fromkeys([*command_sites, *project_sites]))
+
+    def ask_site(site: SiteSession) -> Offer:
+        # An identity betrays the command and the folder, so only the sites that have had it get it.
+        identity = work.identity if site.sites[0].name in command_sites else None
+        return fetch_offer(site, size_ensemble, machine, identity)
+
+    survey = Survey(session, ask_site)
 
     def continues_job(site: str) -> bool:
         job = survey.results[site].previous
@@ -184,9 +195,8 @@ def _select_best_site(session: SiteSession, work: NewWork, machine: str) -> str:
     return f"which has the machine {machine}" if machine else next(reasons, "although no site has capacity")
 
 
-def _list_merits(offer: Offer, continues_job: bool, is_known: bool) -> Sequence[tuple[int, str]]:
+def _list_merits(offer: Offer, continues_job: bool, has_project: bool) -> Sequence[tuple[int, str]]:
     """Return what speaks for a site, the weightiest first. A project's files can be sent again, but volumes cannot."""
-    has_project = is_known or bool(offer.previous and offer.previous["LastID"])
     return (
         (continues_job, "which has the earlier job"),
         (offer.existing_volumes, "which has its volumes"),

@@ -86,7 +86,7 @@ def _require_own_site(home: Home) -> None:
     unit.require_systemd()
     if home.is_service_home:
         raise Refusal("already_installed", "this site is a service, and starts at boot already", status=409)
-    if not control.has_site(home) or home.root.stat().st_uid != os.geteuid():
+    if not control.has_hosted_site(home) or home.root.stat().st_uid != os.geteuid():
         raise Refusal(
             "no_site",
             f"you have no site in {home.root}",

@@ -233,7 +233,7 @@ def _copy_release(report: Callable[[str], None]) -> Path:
 def _install_worker_node(
     options: InstallOptions, folder: Path, report: Callable[[str], None]
 ) -> dict[str, Any]:
-    if control.has_site(places.HOME):
+    if control.has_hosted_site(places.HOME):
         raise Refusal(
             "home_in_use",
             f"{places.HOME.root} has the data of a site, and a further machine of another site needs none",

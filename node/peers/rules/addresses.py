@@ -1,5 +1,6 @@
 """Addresses of a site: which are allowed, and the signed record in which a site publishes them."""
 
+import os
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Self, TypedDict
@@ -28,6 +29,11 @@ _PREFIX = b"dms:address:"
 _FIELDS = frozenset({"did", "name", "peers", "addresses", "issued", "exp", "sig", "tls"})
 _ADDRESS_MAX, _NAME_MAX, _AHEAD_NS = 500, 64, 600 * 1_000_000_000
 HINT = "write for example https://dms.example.org or, on this machine, http://127.0.0.1:8765"
+
+
+def is_plain_http_allowed() -> bool:
+    """Say whether the operator allows plain HTTP to other machines."""
+    return os.environ.get("DMS_PEER_PLAIN_HTTP", "").lower() in ("1", "true", "yes", "on")
 
 
 def validate_site_url(text: str, *, allow_http: bool = False) -> str:

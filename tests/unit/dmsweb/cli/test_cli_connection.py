@@ -305,6 +305,36 @@ def test_failed_join_does_not_blame_an_address_of_the_lenders_home(
     assert reason in raised.value.detail_with_hint
 
 
+@pytest.mark.parametrize(
+    ("address", "has_endpoint", "allows_http", "is_tried"),
+    [
+        ("http://pc.invalid", True, "", False),
+        ("http://pc.invalid", False, "", False),
+        ("http://pc.invalid", False, "1", True),
+        ("https://pc.invalid", True, "", True),
+        ("http://127.0.0.1:1", True, "1", False),
+        ("https://localhost:1", True, "", False),
+        ("http://127.0.0.1:1", False, "", True),
+    ],
+)
+def test_join_uses_no_plain_http_to_another_machine_and_not_the_lenders_loopback(
+    laptop, link, monkeypatch, address, has_endpoint, allows_http, is_tried
+):
+    monkeypatch.setenv("DMS_PEER_PLAIN_HTTP", allows_http)
+    monkeypatch.setattr(Transport, "post_bytes", post := Mock(side_effect=Refusal("unreachable", "no route")))
+    link = replace(InvitationLink.parse(link), addresses=(address,))
+    with pytest.raises(Refusal):
+        joining.join_site_as_computer(laptop, link if has_endpoint else replace(link, endpoint=None))
+    assert post.called == is_tried
+
+
+def test_mode_holds_for_the_site_and_for_the_agent(dms, home):
+    save_connection_settings(home, EndpointSettings(ConnectionMode("anywhere")))
+    for mode in ("off", "direct"):
+        dms(f"machines connection {mode}")
+        assert (load_connection_settings(home).mode, load_endpoint_settings().mode) == (mode, mode)
+
+
 @redeems_link
 def test_user_without_a_name_can_join(dms, link, monkeypatch):
     monkeypatch.setattr(joining.getpass, "getuser", Mock(side_effect=OSError))

@@ -134,7 +134,6 @@ def test_wait_takes_work_of_different_sites(laptop, alice, bob):
         ("alice", {"has_capacity": False}, "free capacity"),
         ("alice", {"has_ended_agreement": True}, "free capacity"),
         ("alice", {"is_off": True}, "free capacity"),
-        ("bob", {"previous": {"LastID": "0123abcd"}}, "the project"),
         ("bob", {"has_volume": True, "has_capacity": False}, "its volumes"),
     ],
 )
@@ -144,7 +143,10 @@ def test_run_chooses_the_better_site(laptop, alice, bob, request, site, change, 
     assert list_sites_with("/new", alice, bob) == ["bob"]
 
 
-def test_run_goes_to_its_unfinished_job_although_another_site_has_capacity(laptop, alice, bob):
+@pytest.mark.parametrize("option", ["--on bob", "--url bob"])
+def test_run_goes_to_its_unfinished_job_although_another_site_has_capacity(laptop, alice, bob, option):
+    laptop(f"{RUN} {option}")
+    bob.requests.clear()
     bob.previous, bob.has_capacity = RUNNING_JOB, False
     assert "has not ended" in laptop(RUN, 125).err
     assert not list_sites_with("/new", alice, bob)
@@ -154,9 +156,11 @@ def test_script_goes_to_the_site_that_has_its_job(laptop, alice, bob):
     Path("pyproject.toml").write_text("[project]\nname = 'model'\nversion = '1'\n")
     Path("train.py").write_text("print(1)\n")
     bob.previous = RUNNING_JOB
+    laptop("run -d --on bob train.py", 125)
     assert "bob, which has the earlier job" in laptop("run -d train.py", 125).err
-    asked, submitted = bob.list_requests("/new/previous")
+    _, asked, submitted = bob.list_requests("/new/previous")
     assert asked == submitted
+    assert alice.list_requests("/plan") and not alice.list_requests("/new/previous")
 
 
 def test_run_stays_with_its_project_and_names_that_site_when_it_is_off(laptop, alice, bob):
@@ -185,7 +189,8 @@ def test_chain_stays_on_one_site(laptop, alice, bob):
 
 
 def test_site_that_is_not_chosen_learns_no_command_or_variable(laptop, bob):
-    laptop("run -d --name job -e KEY=hidden hidden/image -- hidden")
+    for _ in range(2):
+        laptop("run -d --name hidden --results out -e KEY=hidden hidden/image -- hidden")
     assert bob.list_requests("/plan")
     assert "hidden" not in json.dumps(bob.requests)
 

@@ -13,6 +13,7 @@ from dmsweb.client.checkpoints.unfinished_jobs import find_unfinished_job
 from dmsweb.client.history.replaced_jobs import is_replaced, record_replacement
 from dmsweb.client.saved_login import SavedLogin
 from dmsweb.home import Home
+from node.actors.rules.headers import IN_PROGRESS
 from tests.support.joined_site import LAST_SEEN, JoinedSite
 from tests.support.require import ROOT
 from tests.support.scripted_site import run_scripted_site
@@ -156,6 +157,54 @@ def test_run_that_was_killed_before_its_submission_leaves_the_copy_for_the_next(
     assert rerun(laptop, "--url", laptop.bob.url, "--yes")[0] == 0
     assert laptop.bob.requests["new"]["Checkpoints"] == {"main": digest}
     assert laptop.bob.calls.count("shutdown") == 1
+
+
+def test_copy_is_offered_after_the_agreement_has_ended(laptop):
+    bob, digest = laptop.bob, wait_for_copy(laptop)
+    laptop.attached.kill()
+    bob.refusal_status = 403
+    bob.on_call = dict.fromkeys(("previous", "plan", "shutdown"), lambda: "not_authorized")
+    code, errors = rerun(laptop)
+    assert (code, "copy of its results" in errors, "new" in laptop.eve.calls) == (125, True, False), errors
+    assert rerun(laptop, "--yes")[0] == 0
+    assert laptop.eve.requests["new"]["Checkpoints"] == {"main": digest}
+
+
+def test_run_at_another_site_names_the_job_that_it_leaves(laptop):
+    code, errors = rerun(laptop, "--on", "eve")
+    assert (code, "stays on bob" in errors) == (0, True), errors
+
+
+@pytest.mark.parametrize("interruption", [signal.SIGINT, signal.SIGKILL, None])
+def test_next_run_continues_the_successor_of_an_interrupted_takeover(laptop, interruption):
+    bob, eve, digest = laptop.bob, laptop.eve, wait_for_copy(laptop)
+    laptop.attached.kill()
+    bob.is_off, eve.refusal_status = True, 500
+
+    def accept_without_response():
+        eve.requests["new"] = {}
+        if interruption:
+            process.send_signal(interruption)
+            process.wait(TIMEOUT_S)
+        return "internal"
+
+    eve.on_call["new"] = accept_without_response
+    process = laptop.start("run", "--detach", "--yes", *JOB)
+    assert finish(process)[0] and is_replaced(laptop.home, bob.job_id)
+
+    eve.end("failed", 1)
+    eve.instances[-1]["site"] = ""
+    code, errors = rerun(laptop)
+    assert (code, "update" in eve.calls) == (0, True), errors
+    assert find_copy(laptop, eve).digest == digest and not find_unfinished_job(laptop.home, bob.job_id)
+
+
+@pytest.mark.parametrize("code", ["connection_lost", "timed_out", "site_offline", IN_PROGRESS])
+def test_job_stays_replaced_after_a_lost_response(tmp_path, code):
+    home = Home(tmp_path)
+    with pytest.raises(Refusal), record_replacement(home, "old", "dmsweb://bob"):
+        raise Refusal(code, "no response")
+    assert is_replaced(home, "old")
 
 
 def test_reinstalled_site_with_the_same_name_gets_the_copy(laptop):

@@ -6,7 +6,7 @@ from capabilities.key.rules import keystore
 from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from dmsweb.home import Home
-from dmsweb.launch.control import has_site
+from dmsweb.launch.control import has_hosted_site
 from dmsweb.launch.hosts import membership
 from dmsweb.launch.hosts.kit import FILES, HostKit, delete_host_kit, unpack_host_kit
 from dmsweb.launch.processes.table import write_json
@@ -52,9 +52,9 @@ def test_a_kit_that_cannot_be_unpacked_leaves_the_former_key_in_its_place(tmp_pa
 
 def test_unstarted_postgresql_site_is_detected_in_its_home(tmp_path):
     (home := Home(tmp_path)).create()
-    assert not has_site(home)
+    assert not has_hosted_site(home)
     home.get_or_create_secret("cli-token")
-    assert has_site(home)
+    assert has_hosted_site(home)
 
 
 def join_as_host(home: Home, site_key: PrivateKey) -> str:
