@@ -19,6 +19,7 @@ from capabilities.services import is_root, record_audit_entry
 from node.allowances.rules import parse_allowance
 from node.allowances.services import set_allowances_for_everybody
 from node.backups import admin as backup  # noqa: F401 - registers its pages
+from node.guests import admin as guests  # noqa: F401 - registers its pages
 from node.machines.views import node_offboard, node_onboard
 from node.models import (
     Allowance,

@@ -442,4 +442,5 @@ async def test_every_socket_and_streaming_response_is_in_the_connection_matrix()
     short = {"dmsweb/origins.py", "dmsweb/request_threads.py", "dmsweb/accounts/password/gate.py"}
     short |= {f"dmsweb/api/{name}.py" for name in ("actor", "limits", "streams")}
     short |= {"dmsweb/setup/web.py", "dmsweb/site/middleware.py", "dmsweb/login_binding.py"}
+    short |= {"dmsweb/sockets/tunnels.py", "dmsweb/accounts/computer/gate.py"}
     assert sockets | streams - short == {*SERVED_BY.values(), *OF_SITES}
