@@ -1,5 +1,7 @@
 """Machines lists own and lent machines, and shows no old answer as a fact."""
 
+import re
+
 import pytest
 from django.core.cache import cache
 from django.test import Client
@@ -11,9 +13,11 @@ from deployments.ensemble.parse import parse_ensemble
 from deployments.machines import pool
 from deployments.models import Deployment
 from dmsweb.accounts.services import create_user
+from dmsweb.sockets.live import filter_allowed_groups
 from node.machines.rules.gpu_state import find_gpu_states
 from node.machines.rules.hardware import GpuUse
 from node.machines.rules.resources import Gpu
+from tests.support.guest_accounts import make_guest_account
 
 pytestmark = [pytest.mark.ci, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 LIVE = {"X-Live": "1"}
@@ -90,3 +94,12 @@ def test_bid_counts_a_gpu_as_free_only_if_entirely_unused():
 def test_home_page_loads_totals_separately_and_includes_lent_machines(browser, there):
     assert "being asked" in browser.get("/").text and there.told == []
     assert "on one machine" in browser.get("/free/").text and there.told == ["request"]
+
+
+@pytest.mark.usefixtures("browser")
+def test_guest_account_may_subscribe_to_a_group_that_loads_the_totals_of_home():
+    guest, client = make_guest_account(), Client()
+    client.force_login(guest.user)
+    for path in ("/", "/free/"):
+        (groups,) = re.findall(r'id="pool-totals" data-live-group="([^"]*)"', client.get(path).text)
+        assert filter_allowed_groups(guest, groups.split())
