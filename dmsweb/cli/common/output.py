@@ -18,6 +18,7 @@ lazy from rich.console import Console
 lazy from rich.table import Table as RichTable
 lazy from rich.text import Text
 
+from capabilities.rules.product import CLIENT_ONLY, DMS
 from deployments.statements.groups import format_subject
 
 EXIT_DONE = 0
@@ -34,6 +35,7 @@ ERASE = "\r\x1b[K"
 # Names and messages may come from other sites and must not control the terminal.
 _CONTROL = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 _CONTROL_UNESCAPED_IN_JSON = re.compile("[\x7f-\x9f\u2028\u2029]")  # the last two end a line for some readers
+_CHECKOUT_COMMAND = re.compile(r"(?<![\w./])\./dms(?= )")
 
 WIDTH = 100
 GAP = 2
@@ -96,6 +98,9 @@ class Output:
 
     def log(self, text: str) -> None:
         """Print a line of text to stderr."""
+        if CLIENT_ONLY:
+            # A site that runs from a checkout writes `./dms` into its hints, and this computer has no checkout.
+            text = _CHECKOUT_COMMAND.sub(DMS, text)
         sys.stderr.write(replace_control_characters(text) + "\n")
         sys.stderr.flush()
 

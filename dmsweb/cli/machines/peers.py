@@ -323,7 +323,7 @@ def _print_invitation(out: Output, response: answers.PeersInviteResponse) -> Non
     out.log(f"  {DMS} machines join LINK")
     if response.get("AdmitsGuest"):
         out.log(
-            "The same command works on a laptop without a site. It gets a guest account here, and lends nothing."
+            "On a laptop without a site, `dms machines join LINK` creates a guest account here. It lends nothing."
         )
     print_mutual_grants(out, "the other site", "this site", response)
     if response.get("Members"):

@@ -250,3 +250,13 @@ def test_demo_looks_for_a_free_port_only_if_none_was_chosen(monkeypatch, tmp_pat
         assert not demo._is_default_port_taken(session)
     monkeypatch.delenv("DMS_PORT")
     assert not demo._is_default_port_taken(session)
+
+
+@pytest.mark.parametrize(("is_client_only", "command"), [(True, "dms"), (False, "./dms")])
+def test_hint_of_a_site_names_the_command_of_the_installed_client(
+    monkeypatch, capsys, is_client_only, command
+):
+    monkeypatch.setattr("dmsweb.cli.common.output.CLIENT_ONLY", is_client_only)
+    monkeypatch.setattr("dmsweb.cli.common.output.DMS", "dms")
+    Output().log("./dms ps lists ../dms and ./dms.yaml")
+    assert capsys.readouterr().err == f"{command} ps lists ../dms and ./dms.yaml\n"
