@@ -80,7 +80,8 @@ def list_borrowing_guests() -> list[str]:
     accounts = GuestAgreement.objects.filter(
         ended_at=None, expires_at__gt=timezone.now(), identity__user__is_active=True
     )
-    return [*sites.values_list("did", flat=True), *accounts.values_list("identity__did", flat=True)]
+    dids = sites.order_by().values_list("did", flat=True).union(accounts.values_list("identity__did"))
+    return list(dids.order_by("did"))
 
 
 def _describe_pause(pauses: Iterable[LendingPause], node: Node) -> str:
