@@ -90,8 +90,8 @@ OTHERS = {
     "A person is found by the name of their account, which is unique.": "Identity",
     "It counts within its person, organisation, deployment or node.": "Channel Team SubnetClient ForeignContainer",
     "The name is a label, and nobody finds it by that.": """
-        AllocationTombstone ApiToken Charge DeviceLogin PeriodicTask Permission PersonInvitation ServiceToken SocialApp
-        StoredFile Transfer
+        AllocationTombstone ApiToken Charge Computer DeviceLogin PeriodicTask Permission PersonInvitation ServiceToken
+        SocialApp StoredFile Transfer
     """,
 }
 
@@ -149,6 +149,7 @@ def test_python_api_neither_stops_nor_deletes_what_a_bare_name_has_found(scene, 
     key = find(scene.root, NAME).pk
     client = Client.__new__(Client)
     client._session = SimpleNamespace(
+        copy_for_selection=lambda: client._session,
         deployment=lambda name: {"id": key},
         call=lambda path, payload, **_: invoke(
             identity=scene.root, path=path, payload=payload, source="rest"

@@ -35,7 +35,8 @@ def test_every_page_linked_from_the_api_root_opens_with_the_security_policy(
             seen.add(address)
             # The rows have no stored results, so their downloads are refused.
             is_download = re.search(
-                r"/results/(copy/(content/)?|earlier/|newest/content/|manifest/|chunks/|fetched/)?$", address
+                r"/results/(copy/(content/)?|earlier/|newest/content/|manifest/|(checkpoint/)?chunks/|fetched/)?$",
+                address,
             )
             assert page.status_code == 200 or is_download, address
             if read_body(page) and page["Content-Type"].startswith("text/html"):
