@@ -37,7 +37,7 @@ def load_peer_agreements() -> dict[str, dict[str, Any]]:
             add(token.subject, "they", token)
     for token in _list_received_grants(context):
         add(token.issuer, "we", token)
-    own_memberships = load_own_memberships()
+    own_memberships = _find_own_memberships(context)
     for member in list_fellow_members() if own_memberships else ():
         if member.peer.did not in by_did and (own := own_memberships.get(member.pool)):
             add(member.peer.did, "they", member.membership.token)
@@ -112,7 +112,11 @@ def list_sites_allowing(path: str, now_ns: int) -> set[str]:
 
 def load_own_memberships(*, with_expired: bool = False) -> dict[str, Membership]:
     """Return this site's memberships that nobody has withdrawn, by the DID of the pool."""
-    context, now_ns = get_site_context(), time.time_ns()
+    return _find_own_memberships(get_site_context(), with_expired=with_expired)
+
+
+def _find_own_memberships(context: CapabilityContext, *, with_expired: bool = False) -> dict[str, Membership]:
+    now_ns = time.time_ns()
     memberships = [
         Membership(token)
         for token in context.anchors.provide
