@@ -68,7 +68,7 @@ def test_kind_disabled_for_the_bell_is_listed_but_not_counted(people, secret):
     raise_notice(people)
     assert count(bob) == "" and "web has failed" in bob.get("/notices/").text
     taken = {one["Name"]: len(one["Kinds"]) for one in ask(people, "bob", "channel/list")["Channels"]}
-    assert taken == {"bell": 1, "mail": 0, "ci": 12}
+    assert taken == {"bell": 1, "mail": 0, "ci": 13}
 
 
 def test_the_page_adds_tests_and_removes_a_webhook(people, hooks):
