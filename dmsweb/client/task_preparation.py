@@ -117,7 +117,7 @@ class PreparedTask:
     machines: str = ""
     # An equal command waits for it.
     lock: ExitStack = field(default_factory=ExitStack)
-    # What to remember about a job at a joined site, except for its id.
+    # The record of a job at a joined site, which still lacks its id.
     unfinished: UnfinishedJob | None = None
     takeover: Takeover | None = None
 

@@ -1,4 +1,4 @@
-"""Who may see and revoke a computer, and the dashboard login of its browser."""
+"""Lists and revokes computers, and logs their browsers in to the dashboard."""
 
 from django.db import transaction
 from django.db.models import QuerySet

@@ -187,7 +187,7 @@ def _select_best_site(session: SiteSession, work: NewWork, machine: str) -> str:
         site: _list_merits(offer, continues_job(site), site in known_sites)
         for site, offer in survey.results.items()
     }
-    # Of equal sites, `max` takes the first.
+    # `max` takes the first of equal sites.
     candidates = [site for site in (*known_sites, *survey.sites) if site in merits]
     best = max(candidates, key=lambda site: [amount for amount, _ in merits[site]])
     session.select_site(survey.sites[best])
