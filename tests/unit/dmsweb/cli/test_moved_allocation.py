@@ -33,7 +33,7 @@ from tests.support.web.remote_rows import SpreadDeployment
 from workers.logs import source
 from workers.streams import node as stream_requests
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.release
 
 # A request that names the allocation, for each behavior that answers with its id.
 ASKED: dict[str, dict[str, Any]] = {

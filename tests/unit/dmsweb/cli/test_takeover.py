@@ -19,7 +19,7 @@ from tests.support.require import ROOT
 from tests.support.scripted_site import run_scripted_site
 from tests.support.services import wait_for
 
-pytestmark = pytest.mark.ci
+pytestmark = pytest.mark.release
 TIMEOUT_S = 60
 JOB = ("--name", "train", "--results", "/out", "alpine", "true")
 
