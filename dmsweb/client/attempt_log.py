@@ -34,17 +34,25 @@ _TEXT_STREAM = 1
 
 
 class LogPosition:
-    """The position in one log. It needs only the parameters `timestamps` and `since`, which all releases have."""
+    """The position in one log. It needs only the parameters `timestamps` and `since`, which all releases have.
+
+    A log file has a time for each piece of a redrawn line, but a response shows only the first. So `since` may also
+    select the end of the line before the position, which would look like a line of its own. Such a line is therefore
+    requested from its beginning, and then recognised by its time.
+    """
 
     def __init__(self, query: Mapping[str, object]) -> None:
         self._query = query
         self._cursor = Cursor()
         self._first_request_at: datetime | None = None
+        # The time of the newest line with a carriage return, and for a position after such a line, that line's time.
+        self._redrawn_ns = 0
+        self._redrawn_before: dict[int, int] = {}
 
     def build_query(self) -> dict[str, object]:
         """Return the query for the rest of the log. Its response may repeat the last seconds."""
         query = {**self._query, "timestamps": True}
-        since = self._cursor.since
+        since = Cursor(since_ns=self._redrawn_before.get(self._cursor.since_ns, self._cursor.since_ns)).since
         if since is None and query.get("tail") == 0:
             since = self._first_request_at  # no line has come yet, but some may have been written meanwhile
         self._first_request_at = self._first_request_at or datetime.now(UTC)
@@ -55,7 +63,7 @@ class LogPosition:
 
     def filter_unread(self, frames: Iterable[Frame]) -> Iterator[Frame]:
         """Yield the notices and the unread text of a response to `build_query`, and advance the position."""
-        unread_filter, splitter = UnreadFilter(self._cursor), _TimeSplitter()
+        unread_filter, splitter = UnreadFilter(self._cursor), _TimeSplitter(self._cursor.since_ns)
         for kind, chunk in frames:
             if kind == NOTICE:
                 yield kind, chunk
@@ -77,15 +85,29 @@ class LogPosition:
             if written_ns and not self._cursor.since_ns and self._query.keys() & {"tail", "since"}:
                 # These parameters would select other lines later, and may begin in the middle of a tenth.
                 self._cursor.anchor(written_ns + MARK_NS, 0, 0)
-            self._cursor.advance(piece)
+            self._advance_cursor(piece)
         if texts:
             yield TEXT, b"".join(texts)
 
+    def _advance_cursor(self, piece: LogPiece) -> None:
+        written_ns, _, text = piece
+        if 0 < self._redrawn_ns == self._cursor.last_ns < written_ns:
+            positions = (self._cursor.since_ns, self._cursor.next_ns)
+            kept = {at_ns: line_ns for at_ns, line_ns in self._redrawn_before.items() if at_ns in positions}
+            self._redrawn_before = kept | {written_ns: self._redrawn_ns}
+        if b"\r" in text:
+            self._redrawn_ns = written_ns
+        self._cursor.advance(piece)
+
 
 class _TimeSplitter:
-    """Splits the text of one response wherever the time of its lines reaches another tenth of a second."""
+    """Splits the text of one response wherever the time of its lines reaches another tenth of a second.
 
-    def __init__(self) -> None:
+    It omits the lines that began before `since_ns`.
+    """
+
+    def __init__(self, since_ns: int) -> None:
+        self._since_ns = since_ns
         self._written_ns = 0
         self._is_line_open = False
         self._held = b""
@@ -105,7 +127,7 @@ class _TimeSplitter:
         pieces.append((self._written_ns, _TEXT_STREAM, text[start:]))
         if text:
             self._is_line_open = not text.endswith(b"\n")
-        return [piece for piece in pieces if piece[2]]
+        return [piece for piece in pieces if piece[2] and not 0 < piece[0] < self._since_ns]
 
 
 class Phase(Enum):

@@ -2,8 +2,9 @@
 
 import random
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from datetime import UTC, datetime
+from pathlib import Path
 
 import pytest
 
@@ -12,6 +13,8 @@ from deployments.logs.rules.frames import NOTICE, TEXT, Frame
 from deployments.logs.rules.query import parse_log_query
 from deployments.logs.rules.text import LogPiece, render_log
 from dmsweb.client.attempt_log import LogPosition
+from workers.executors.rotating_log import RotatingLog
+from workers.logs.excerpts import read_log_folder
 
 START_NS = 1_800_000_000 * SECOND_NS
 LINES = [b"\n", b"same\n", b"caf\xe9\0\n", b"10%\r20%\r\n", b"2027-01-01T00:00:00.000000Z its own time\n"]
@@ -55,6 +58,31 @@ def test_log_that_breaks_anywhere_yields_each_byte_once(seed: int) -> None:
                 assert kind == TEXT
                 received += text
     assert received == b"".join(line for _, _, line in log)
+
+
+@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("streams", [("stdout",), ("stdout", "stderr")])
+def test_log_with_a_progress_bar_yields_each_byte_once(
+    tmp_path: Path, streams: tuple[str, ...], seed: int
+) -> None:
+    """The lines are those of `tqdm.write`: one ends and the next begins in the same tenth of a second."""
+
+    def read_files(position: LogPosition) -> bytes:
+        params = {name: str(value) for name, value in position.build_query().items()}
+        query = parse_log_query(params, datetime.now(UTC))
+        frames = [(TEXT, text) for text in render_log(read_log_folder(tmp_path, query), query)]
+        return b"".join(text for _, text in position.filter_unread(frames))
+
+    generator, at_ns = random.Random(seed), START_NS
+    position, received = LogPosition({}), b""
+    for step in range(60):
+        at_ns += generator.choice([1_000, MARK_NS, SECOND_NS])
+        text = generator.choice([b"\rTraining: %d", b"\r    \rstep %d\n\rTraining", b"\nline %d\n"]) % step
+        with closing(RotatingLog(str(tmp_path / f"{generator.choice(streams)}.log"), 1 << 20)) as log:
+            log.write_all(text, at_ns)
+        received += read_files(position)
+        assert received == read_files(LogPosition({}))
+    assert position.build_query()["since"]
 
 
 def test_lines_omitted_by_tail_are_not_delivered_after_reconnecting() -> None:
