@@ -69,9 +69,8 @@ def open_store_for_upload(owner: Identity) -> FileStore:
     store = get_upload_store(owner)
     versions = ResultsVersion.objects.filter(allocation__owner=owner).exclude(digest="")
     store.results_bytes = versions.aggregate(size=Sum("size_bytes"))["size"] or 0
-    node = local_node()
-    if limit := min(list_upload_limits(node, owner), default=None):
-        volume = Volume.objects.filter(node=node, owner=owner, name=FILES_VOLUME)
+    if limit := min(list_upload_limits(owner), default=None):
+        volume = Volume.objects.filter(node=local_node(), owner=owner, name=FILES_VOLUME)
         # The usage includes the store as it was last measured. What has arrived since then counts, too.
         measured_bytes = min(store.size, volume.values_list("used_bytes", flat=True).first() or 0)
         store.limit_bytes, store.limit_reason = limit.left + measured_bytes, limit.reason

@@ -11,7 +11,7 @@ from node.machines.rules.resources import Resources
 from node.machines.services.disk_usage import sum_kept_container_bytes
 from node.machines.services.ledger import ledger
 from node.models import Node, Onboarding, Volume
-from node.selectors import find_onboarded_resources
+from node.selectors import find_onboarded_resources, local_node
 from node.volumes.services import sum_settled_volume_bytes
 
 
@@ -54,10 +54,11 @@ def list_owner_limits(node: Node, owner: Identity | None) -> list[DiskLimit]:
     return limits
 
 
-def list_upload_limits(node: Node, owner: Identity) -> list[DiskLimit]:
-    """Return the limits of the files that an owner uploads to a node. A guest uploads before any bid."""
+def list_upload_limits(owner: Identity) -> list[DiskLimit]:
+    """Return the limits of the files that an owner uploads to this node. A guest uploads before any bid."""
     if not owner.is_guest:
         return list_quota_limits(owner)
+    node = local_node()
     limits = list_owner_limits(node, owner)
     if find_onboarded_resources(node) is None:
         # The node only passes the files on, so guests may store as much as would fit on another node.
