@@ -18,8 +18,6 @@ from tests.support.laptop import Laptop, install_client
 
 MB = 1_000_000
 WATCH_S = 60
-# The installed size of Modal's client, in MB.
-MODAL_MB = 33
 
 
 class JoinedLaptop:
@@ -62,7 +60,7 @@ class JoinedLaptop:
         percent = 100 * (sum(agent.cpu_times()[:2]) - before_s) / WATCH_S
         files = (self._laptop.installation / "tools").rglob("*")
         return [
-            Result(f"{figure}-installed", sum(path.lstat().st_size for path in files) / MB, MODAL_MB, "MB"),
+            Result(f"{figure}-installed", sum(path.lstat().st_size for path in files) / MB, 0, "MB"),
             Result(f"{figure}-agent-memory", agent.memory_info().rss / MB, 0, "MB"),
             Result(f"{figure}-agent-processor", percent, 0, "% of a core"),
         ]
