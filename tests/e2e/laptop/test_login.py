@@ -18,7 +18,7 @@ from tests.support.site import running_site
 
 pytestmark = pytest.mark.timeout(600)
 IMAGE = "dms.local/base:1"
-MAX_INSTALLED_BYTES = 80_000_000
+MAX_INSTALLED_BYTES = 100_000_000  # with the bytecode that pip compiles; iroh has a fifth of it
 
 
 @dataclass
