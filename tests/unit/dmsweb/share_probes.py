@@ -42,11 +42,9 @@ def build_behavior_probes(things: ShareScene) -> dict[str, Probe]:
             body |= {
                 name: required[name] for name in required.keys() & members if members[name].is_required()
             }
-            if "Proof" in members:
-                body |= {
-                    "Key": "0" * 64,
-                    "Proof": "0" * 128,
-                }  # a malformed request would never meet the check
+            if entry.path.startswith("/dms/computer/"):  # a malformed request would never meet the check
+                of_computer = {"ID": 1, "Key": "0" * 64, "Proof": "0" * 128}
+                body |= {name: value for name, value in of_computer.items() if name in members}
             found[entry.path] = Probe(
                 "POST", f"/api/v1{entry.path}", body, bool(NAMING & body.keys()), json=True
             )
