@@ -22,12 +22,13 @@ from node.firewall.rules.policy import FirewallVerification
 from node.firewall.services import record_firewall_verification
 from node.hosts.services import announce_new_leader
 from node.machines.services.gpus import record_gpu_fault
-from node.models import Leadership, Peer
+from node.models import Invitation, Leadership, Peer
 from node.notices import alarms
 from node.notices.alarms import notify_expiring_grants, notify_lost_sites
 from node.notices.rules import NOTICE_KIND_INFO, Kind
 from node.outside import OUTSIDE
 from node.peers.rules.delivery import Unreachable
+from node.peers.services.invitations import notify_of_invitation_use
 from node.peers.services.peers import record_agreement_state
 from node.workers.services import mark_lost_nodes, record_heartbeat
 from tests.support.backups import set_up_repository
@@ -145,6 +146,8 @@ def test_each_notice_kind_is_delivered_after_an_outage_and_retries_keep_the_id(
         settings.FIREWALL = True
         trouble_with_site(site, monkeypatch, tmp_path / "repository")
         news_of_money(site)
+        invitation = Invitation(did="did:key:link", created_by=site.root, created_at=timezone.now())
+        notify_of_invitation_use(invitation, "lena has joined", "/lending/")
         run_worker()
 
         # The servers come back and read what arrives, but do not confirm it at first.
