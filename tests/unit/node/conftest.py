@@ -2,7 +2,17 @@
 
 import pytest
 
+from node.outside import OUTSIDE
+from tests.support.node.hardware import FixedProbe
 from tests.support.node.messaging import create_local_site
+
+
+@pytest.fixture(autouse=True)
+def probe(monkeypatch: pytest.MonkeyPatch) -> FixedProbe:
+    """A fixed machine, so that no result depends on the free disk or memory of the real one."""
+    fixed = FixedProbe()
+    monkeypatch.setattr(OUTSIDE, "probe", fixed)
+    return fixed
 
 
 @pytest.fixture

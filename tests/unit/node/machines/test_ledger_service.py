@@ -13,20 +13,12 @@ from node.machines.services import ledger
 from node.machines.services.capacity import CapacityChecker
 from node.machines.services.ledger import LedgerGrant, LedgerItem
 from node.models import Node, Onboarding, PortReservation, Reservation, UsageSample
-from node.outside import OUTSIDE
 from node.selectors import compute_cpu_busy_fractions
 from tests.support.node.hardware import GIB, FixedProbe, make_node, make_usage
 
 pytestmark = [pytest.mark.django_db, pytest.mark.postgresql]
 
 SMALL = Resources(100, GIB, GIB)
-
-
-@pytest.fixture(autouse=True)
-def probe(monkeypatch: pytest.MonkeyPatch) -> FixedProbe:
-    still = FixedProbe()
-    monkeypatch.setattr(OUTSIDE, "probe", still)
-    return still
 
 
 @pytest.fixture

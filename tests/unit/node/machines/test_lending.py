@@ -22,19 +22,11 @@ from node.machines.services import ledger
 from node.machines.services.capacity import CapacityChecker
 from node.machines.services.ledger import LedgerGrant, LedgerItem
 from node.models import Node, Reservation, Volume
-from node.outside import OUTSIDE
 from node.selectors import read_row_resources
 from tests.support.examples import count_examples
 from tests.support.node.hardware import GIB, FixedProbe, make_node, make_usage
 
 pytestmark = [pytest.mark.ci, pytest.mark.django_db]
-
-
-@pytest.fixture(autouse=True)
-def probe(monkeypatch: pytest.MonkeyPatch) -> FixedProbe:
-    still = FixedProbe()
-    monkeypatch.setattr(OUTSIDE, "probe", still)
-    return still
 
 
 @pytest.fixture

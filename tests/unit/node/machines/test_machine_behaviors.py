@@ -21,13 +21,6 @@ from tests.support.node.hardware import GIB, FixedProbe, make_node, make_usage
 pytestmark = pytest.mark.django_db
 
 
-@pytest.fixture(autouse=True)
-def probe(monkeypatch: pytest.MonkeyPatch) -> FixedProbe:
-    still = FixedProbe()
-    monkeypatch.setattr(OUTSIDE, "probe", still)
-    return still
-
-
 @pytest.fixture
 def node() -> Node:
     return make_node(onboard=False)

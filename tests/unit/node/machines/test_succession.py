@@ -24,7 +24,6 @@ from node.machines.services import ledger
 from node.machines.services.capacity import CapacityChecker
 from node.machines.services.ledger import LedgerGrant, LedgerItem, QueueAhead
 from node.models import Node, PortReservation, Reservation, Volume
-from node.outside import OUTSIDE
 from node.selectors import read_row_resources
 from tests.support.examples import count_examples
 from tests.support.node.hardware import CARD, GIB, FixedProbe, make_node, make_usage
@@ -33,13 +32,6 @@ pytestmark = [pytest.mark.ci, pytest.mark.django_db]
 
 ALL = Resources(200, 8 * GIB, 50 * GIB, (Gpu(),))
 SMALL = Resources(10, GIB, GIB)
-
-
-@pytest.fixture(autouse=True)
-def probe(monkeypatch: pytest.MonkeyPatch) -> FixedProbe:
-    still = FixedProbe()
-    monkeypatch.setattr(OUTSIDE, "probe", still)
-    return still
 
 
 @pytest.fixture

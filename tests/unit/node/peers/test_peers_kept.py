@@ -140,6 +140,7 @@ def test_connection_failure_names_the_failed_step(here, there):
     assert "no token for /public/hello" in reason
 
 
+@pytest.mark.parametrize("probe", [None], ids=["real machine"])
 def test_node_state_is_reported_without_secrets(here):
     entry = invoke(here, STATUS)[here.node.peer_id]
     assert entry["did"] == here.node.identity.did
