@@ -8,17 +8,16 @@ Memory is the PSS of all processes of one site, while the other is down. A site 
 because the periodic tasks for that service keep their normal intervals. The largest costs are beat's query for new
 work, and Celery's event loop.
 
-    ratio to release 0.6   alone   pooled
-    processor time         0.96    0.61
-    disk writes            0.97    0.68
-    memory                 1.09
+    ratio to release 0.7   alone   pooled     (watched for 60 s)
+    processor time         1.05    1.10
+    disk writes            1.09    1.07
+    memory                 1.03
 
-Of 345 MB, about 220 are 4,100 loaded modules, half of that their compiled code, and no library has a tenth of it. The
+About 220 MB are 4,100 loaded modules, half of that their compiled code, and no library has a tenth of it. The
 web process and the worker copy 80 MB of the pages that they share, and 60 MB even if all modules are loaded before the
 fork. The worker's connections to SQLite take 12 MB, and the supervisor 15 MB.
 
-The release ran on Python 3.11. Measure memory in a fresh clone: libraries load some packages of the tests if they
-find them, which adds 8 MB.
+Measure memory in a fresh clone: libraries load some packages of the tests if they find them, which adds 8 MB.
 """
 
 import json

@@ -3,7 +3,7 @@
 The service is nginx in a container with a file of 1 GiB. The proxy beside the site has large buffers, because its
 usual ones make it slower. Each of the idle notebooks holds a WebSocket to the service, as JupyterLab does.
 
-The first byte takes 0.6 ms, and 0.2 ms through nginx. 200 idle notebooks take 20 MB.
+The first byte takes 1.1 ms, and 0.4 ms through nginx. 200 idle notebooks take 23 MB.
 """
 
 import asyncio

@@ -5,8 +5,8 @@ writes a new checkpoint, so nothing that an earlier one has stored helps. `DMS_B
 `DMS_BENCH_FIGURES=resume-stop` measures only that interruption.
 
 It needs root, and prints the events of the lender's engine on the way to each start. After a boot, the time begins when
-the lender's site is ready. The lender's traffic stays below 0.2 MiB, and the peak memory of its site (430 to 464 MiB)
-below that after ordinary starts (529 MiB).
+the lender's site is ready. The lender's traffic stays below 0.2 MiB, and the peak memory of its site (503 to 549 MiB)
+near that after ordinary starts (524 MiB).
 """
 
 import os

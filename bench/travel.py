@@ -4,7 +4,7 @@ Both sides read and write real files: one of 1 GiB, and 100,000 small ones. Noth
 upload of the same files would send nothing.
 
 Each transfer begins with page cache that was just used. An upload is hashed, so it is slower on a processor without SHA
-instructions. It sends 14,500 small files a second. Results are slower, because the command checks each entry, stages
+instructions. It sends 17,000 small files a second. Results are slower, because the command checks each entry, stages
 the files, and flushes them to the disk before the site may delete its copy. So their `tar` flushes, too.
 """
 
