@@ -14,7 +14,7 @@ from tests.support.progress import Progress
 from tests.support.suites import QUICK, get_module, has_chosen_paths, read_source
 from tests.support.times import load_times
 
-USES_TESTBED = re.compile(r"^from tests\.support\.(testbed|homes) import", re.MULTILINE)
+USES_TESTBED = re.compile(r"^from tests\.support\.(testbed|homes|workers) import", re.MULTILINE)
 
 
 @pytest.hookimpl(tryfirst=True)
