@@ -19,7 +19,7 @@ The site's network, init and processor limit make Docker itself about a tenth sl
 site stops sixteen of one owner at a time, and meanwhile saves the logs of the stopped ones and removes them.
 
 `nomad-memory` is the PSS of all processes at rest. `nomad-list` and `nomad-exec` time the command lines from start to
-end, including any shim of the first `python3` on PATH. `./dms ps` takes 0.20 s, and `nomad job status` 0.06 s.
+end, including any shim of the first `python3` on PATH. `./dms ps` takes 0.34 s, and `nomad job status` 0.12 s.
 """
 
 import itertools
